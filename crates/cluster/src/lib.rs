@@ -9,67 +9,52 @@
 //!
 //! The cluster group holds *intent*; a volume's own log decides which replicas are members of its
 //! Raft group. Nothing here is deleted before every pool concerned has confirmed it.
+//!
+//! Each layer imports only those below it:
+//!
+//! | layer | job |
+//! |---|---|
+//! | `planner` | which commands to propose next, by the state and the nodes' reports |
+//! | `health` | what is in sync and safe to stop, by the same |
+//! | `machine` | [`Command`] and [`ClusterState::apply`] |
+//! | `commands` | for each feature: its commands, their effect, its errors |
+//! | `model` | records, queries and the state |
+//! | `error`, `stored` | [`Error`], and the stored form of all types |
 
-mod abandon;
-pub mod attributes;
-pub mod backups;
-mod boots;
-pub mod changes;
-mod codec;
-mod command;
-pub mod disks;
-pub mod domains;
+// The code of `#[derive(Coded)]` names this crate.
+extern crate self as ballast_cluster;
+
+mod commands;
 mod error;
 pub mod health;
-mod hint;
-pub mod keys;
-mod leases;
-mod level;
 pub mod limits;
-mod lineage;
-mod nodes;
-pub mod notices;
-mod placement;
+mod machine;
+mod model;
 pub mod planner;
-pub mod readers;
-mod records;
-mod recovery;
-pub mod replay;
-mod replica_table;
-pub mod requests;
-pub mod roster;
-pub mod security;
 mod shared;
-mod shared_map;
-mod size;
-pub mod snapshot_groups;
-mod snapshots;
-mod state;
-pub mod stops;
 mod stored;
-pub mod trash;
-mod validate;
-mod volumes;
 
-pub use codec::{ReplyError, StateError, StateProblem};
-pub use command::{
-    AcquireLease, Command, CommandError, CreateVolume, NodeBooted, PoolStart, READER_VERSION,
-    RegisterNode,
+pub use ballast_derive::Coded;
+pub use commands::cluster::{ClusterCommand, InTheWay, LevelError, NodeLevel, Rise};
+pub use commands::leases::{AcquireLease, Leased, check_host, check_reason};
+pub use commands::nodes::{NodeProblem, RegisterNode, are_labels_in_bounds};
+pub use commands::pools::NodeBooted;
+pub use commands::snapshots::{
+    CloneVolume, CreateSnapshot, CutReport, FlattenVolume, RewritesApplied, RollbackVolume,
+    SnapshotsApplied, check_snapshot_name,
 };
-pub use error::{Leased, NodeProblem, Refusal, RefusalCode, SizeProblem};
-pub use leases::{check_host, check_reason};
-pub use level::{InTheWay, NodeLevel, Rise};
-pub use lineage::{Marks, Past};
-pub use records::{
-    Lease, LeaseMode, LeaseOwner, Node, NodeState, Pool, PoolSpace, PoolState, Replica,
-    ReplicaState, Volume, VolumePhase,
+pub use commands::volumes::{CreateVolume, SizeProblem, check_volume_name, check_volume_size};
+pub use commands::{
+    Reply, ReplyError, backups, keys, leases, nodes, notices, pools, replay, replicas, requests,
+    security, snapshot_groups, snapshots, stops, trash, volumes,
 };
-pub use snapshots::{
-    Ancestry, Base, CloneVolume, CreateSnapshot, CutReport, Flatten, FlattenVolume, Listing,
-    Rewrites, RewritesApplied, Rollback, RollbackPhase, RollbackVolume, Snapshot, SnapshotContent,
-    SnapshotLease, SnapshotPhase, SnapshotRefusal, Snapshots, SnapshotsApplied, Source, Start,
+pub use error::{Code, Error, Reason};
+pub use machine::{Command, CommandError};
+pub use model::{
+    Ancestry, Base, ClusterState, Flatten, Lease, LeaseMode, LeaseOwner, Listing, Marks, Node,
+    NodeState, Part, Past, Pool, PoolSpace, PoolStart, PoolState, READER_VERSION, Replica,
+    ReplicaState, Rewrites, Rollback, RollbackPhase, Snapshot, SnapshotContent, SnapshotLease,
+    SnapshotPhase, Snapshots, Source, Start, StateError, Volume, VolumePhase, domains,
+    is_node_name, readers,
 };
-pub use state::{ClusterState, Reply};
-pub use validate::{
-    are_labels_in_bounds, check_snapshot_name, check_volume_name, check_volume_size, is_node_name,
-};
+pub use stored::StateProblem;

@@ -1,8 +1,6 @@
 //! This crate's memory budgets, and the limits that several of its files share (guarantee
 //! **bounded**).
 
-pub use ballast_block::limits::BASES_MAX;
-
 /// Snapshots of one volume, hidden ones and deleted bases included. A resync's offer lists them
 /// all, and a look-up in the oldest may read a record of each.
 pub const VOLUME_SNAPSHOTS_MAX: usize = 1024;

@@ -35,6 +35,7 @@
 //! | `(1)` | a variant | its number; if any variant has fields, the tag of a message of this one's fields |
 //! | `(1, uint64)` | a variant | tag and type of its only field. Without a field it is stored as `true` |
 //! | `(flatten)` | a struct | its record is the tuple of its fields' records, so the order of the fields is frozen |
+//! | `(within = 49)` | a type | its record is the field with that tag of a further message |
 //! | `(after_store = f, after_load = g)` | a type | `f` corrects the record; `g` completes or refuses the value |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,16 +46,17 @@ use ballast_block::{
     ClusterId, DiskClass, Epoch, GroupId, Level, NodeId, PoolId, ReplicaId, Sequence, ShardId,
     SnapshotId, VolumeId,
 };
+
+use crate::shared::{Shared, SharedMap};
+
 pub(crate) use ballast_derive::Stored;
 
-pub(crate) use crate::codec::StateProblem;
-use crate::shared::Shared;
-use crate::shared_map::SharedMap;
-
-/// A type with a stored form.
 pub(crate) trait Stored: Sized {
     /// What prost encodes.
     type Record;
+
+    /// The tags of an enum's variants, or the tag of `within`.
+    const TAGS: &[u32] = &[];
 
     fn store(&self) -> Self::Record;
 
@@ -99,6 +101,8 @@ macro_rules! elements {
 elements! {
     (A, B)[0] = A; (A, B)[1] = B;
     (A, B, C)[0] = A; (A, B, C)[1] = B; (A, B, C)[2] = C;
+    (A, B, C, D, E)[0] = A; (A, B, C, D, E)[1] = B; (A, B, C, D, E)[2] = C;
+    (A, B, C, D, E)[3] = D; (A, B, C, D, E)[4] = E;
 }
 
 /// The usual form: the type's own.
@@ -203,7 +207,7 @@ pub(crate) fn distinct<V>(replaced: Option<V>) -> Result<(), StateProblem> {
 macro_rules! entries {
     ($name:ident($(#[$key_tag:meta])* $key:ty, $(#[$value_tag:meta])* $value:ty $(,)?)) => {
         #[derive(Stored)]
-        struct $name($(#[$key_tag])* $key, $(#[$value_tag])* $value);
+        pub(crate) struct $name($(#[$key_tag])* $key, $(#[$value_tag])* $value);
 
         impl crate::stored::Form<BTreeMap<$key, $value>> for $name {
             type Record = Vec<crate::stored::Record<Self>>;
@@ -213,7 +217,7 @@ macro_rules! entries {
                 map.iter().map(entry).collect()
             }
 
-            fn load(records: Self::Record) -> Result<BTreeMap<$key, $value>, crate::StateProblem> {
+            fn load(records: Self::Record) -> Result<BTreeMap<$key, $value>, crate::stored::StateProblem> {
                 let entries = records.into_iter().map(<Self as Stored>::load);
                 entries.map(|entry| entry.map(|Self(key, value)| (key, value))).collect()
             }
@@ -233,7 +237,7 @@ macro_rules! stored_as {
                 $store
             }
 
-            fn load($stored: Self::Record) -> Result<Self, crate::StateProblem> {
+            fn load($stored: Self::Record) -> Result<Self, crate::stored::StateProblem> {
                 $load
             }
         }
@@ -246,18 +250,25 @@ macro_rules! stored_as {
 pub(crate) use stored_as;
 
 stored_as!(bool, u32, u64, (u64, u64), String);
+
 stored_as!(NodeId, ShardId => u32, |id| id.0, |number| Ok(Self(number)));
+
 stored_as!(GroupId, ReplicaId, Sequence => u64, |id| id.0, |number| Ok(Self(number)));
+
 stored_as!(Level => u32, |level| level.number(), |number| Ok(Self::from_number(number)));
+
 stored_as!(Epoch => u64, |epoch| epoch.get(), |number| {
     Self::new(number).ok_or(StateProblem::LeaseMismatch)
 });
+
 stored_as!(NonZeroU64 => u64, |number| number.get(), |number| {
     Self::new(number).ok_or(StateProblem::UnknownNumber)
 });
+
 stored_as!(ClusterId, PoolId, SnapshotId, VolumeId => Vec<u8>, |id| id.as_bytes().store(), |bytes| {
     Stored::load(bytes).map(Self::from_bytes)
 });
+
 stored_as!([u8; 16], [u8; 32] => Vec<u8>, |bytes| bytes.to_vec(), |bytes| {
     bytes.try_into().map_err(|_| StateProblem::IdLength)
 });
@@ -275,6 +286,7 @@ macro_rules! numbers {
 }
 
 numbers!(DiskClass { Nvme = 1, Ssd = 2, Hdd = 3 });
+
 numbers!(Attribute {
     Iops = 1, IopsPerGib = 2, Throughput = 3, ThroughputPerTib = 4, Burst = 5, BurstSeconds = 6,
     KeepDeleted = 7,
@@ -294,6 +306,8 @@ impl<T: Stored> Stored for Option<T> {
 
 impl<T: Stored> Stored for Box<T> {
     type Record = Box<T::Record>;
+
+    const TAGS: &[u32] = T::TAGS;
 
     fn store(&self) -> Self::Record {
         Box::new(T::store(self))
@@ -366,4 +380,57 @@ impl<V: Stored + Clone> Stored for SharedMap<u64, V> {
         }
         Ok(map)
     }
+}
+
+/// A contradiction in a state. None can come about by [`crate::ClusterState::apply`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StateProblem {
+    #[error("an id is not 16 bytes")]
+    IdLength,
+    #[error("a kind, state or phase has an unknown number")]
+    UnknownNumber,
+    /// Two records have one id, or two volumes or snapshots one name.
+    #[error("an id or a name occurs twice")]
+    Duplicate,
+    /// An id counter would give out an id that is in use, or 0.
+    #[error("an id counter is behind the ids in use")]
+    CounterBehind,
+    /// A pool or replica is on a node that is not there.
+    #[error("a pool or a replica is on an unknown node")]
+    UnknownNode,
+    /// A replica is in a pool that is not there, or on another node than its pool.
+    #[error("a replica's pool is not on its node")]
+    PoolMismatch,
+    /// A volume's list of replicas and the replicas differ.
+    #[error("a volume and its replicas disagree")]
+    ReplicaMismatch,
+    /// A shard's number is over the limit.
+    #[error("a shard's number is over the limit")]
+    ShardInvalid,
+    /// Below feature level 6, a replica's pool is of another shard than its volume.
+    #[error("a replica is on another shard than its volume")]
+    ShardMismatch,
+    /// Two replicas of one volume are on one shard of one node.
+    #[error("two replicas of one volume are on one shard of one node")]
+    SharedNode,
+    /// A replica is being removed that is neither dropped nor of a deleted volume, or the reverse.
+    #[error("a replica is in a state that its volume's phase rules out")]
+    PhaseMismatch,
+    /// A volume's leases are incompatible, or one has an epoch that was never issued.
+    #[error("a volume's leases contradict each other")]
+    LeaseMismatch,
+    /// A snapshot stays that nothing needs, one that is needed is being deleted, or a volume's
+    /// phase or snapshot revision does not fit its snapshots.
+    #[error("a volume and its snapshots disagree")]
+    SnapshotMismatch,
+    /// A clone's base is gone, differs from the clone's record of it, or is not on the clone's
+    /// pools.
+    #[error("a clone and its base disagree")]
+    BaseMismatch,
+    /// A restore has no volume or the reverse, or a job's number was not given out.
+    #[error("a job and its volume disagree")]
+    JobMismatch,
+    /// A group of snapshots lacks its members, or a member its group.
+    #[error("a group of snapshots and its members disagree")]
+    GroupMismatch,
 }

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use ballast_block::{ClusterId, Level, NodeId, PoolId, ShardId, VolumeId};
-use ballast_cluster::changes::{Wish, plan};
-use ballast_cluster::disks::DiskChange;
 use ballast_cluster::limits::POOL_PARTNERS_MAX;
-use ballast_cluster::roster::RosterCommand;
+use ballast_cluster::nodes::RosterCommand;
+use ballast_cluster::planner::changes::{Wish, plan};
+use ballast_cluster::pools::{DiskChange, PoolCommand};
+use ballast_cluster::replicas::ReplicaCommand;
+use ballast_cluster::volumes::VolumeCommand;
 use ballast_cluster::{ClusterState, Command, CreateVolume, NodeBooted, PoolState, Reply};
 
 use crate::changes::{all_well, begin, switch};
@@ -18,8 +20,13 @@ pub fn id_of(node: u32, shard: u32) -> PoolId {
 }
 
 pub fn start(node: u32, shard: u32, pool: PoolId, bytes: u64) -> Command {
-    let Command::NodeBooted(it) = booted(node, 1, 1, bytes) else { unreachable!() };
-    Command::NodeBooted(NodeBooted { pool, shard: ShardId(shard), level: Level(6), ..it })
+    let Command::Pool(PoolCommand::Booted(it)) = booted(node, 1, 1, bytes) else { unreachable!() };
+    Command::Pool(PoolCommand::Booted(NodeBooted {
+        pool,
+        shard: ShardId(shard),
+        level: Level(6),
+        ..it
+    }))
 }
 
 /// Nodes with that many pools each.
@@ -39,11 +46,12 @@ fn cluster(pools: &[u32], bytes: u64, level: u32) -> ClusterState {
 
 fn add_volumes(state: &mut ClusterState, numbers: std::ops::Range<u128>) {
     for number in numbers {
-        let Command::CreateVolume(it) = create(&format!("v{number:062}"), 0, 3) else {
+        let Command::Volume(VolumeCommand::Create(it)) = create(&format!("v{number:062}"), 0, 3)
+        else {
             unreachable!()
         };
         let volume = VolumeId::from_bytes((number + 1).to_le_bytes());
-        created(state.apply(Command::CreateVolume(CreateVolume { volume, ..it })));
+        created(state.apply(Command::Volume(VolumeCommand::Create(CreateVolume { volume, ..it }))));
     }
 }
 
@@ -53,7 +61,7 @@ fn counts(state: &ClusterState) -> Vec<usize> {
 }
 
 fn shards(state: &ClusterState, id: u8) -> Vec<u32> {
-    let replicas = state.replicas_of(volume(state, id).group_id);
+    let replicas = state.replicas_of(volume(state, id).part.group_id);
     let places = BTreeSet::from_iter(replicas.map(|it| state.place_of(it)));
     places.into_iter().map(|it| it.shard.0).collect()
 }
@@ -65,7 +73,8 @@ fn nodes_with_1_2_and_8_pools_use_them_all_but_only_from_level_6_on() {
         add_volumes(&mut state, 0..8);
         assert_eq!(counts(&state).iter().filter(|it| **it > 0).count(), used);
         for volume in state.volumes() {
-            let nodes = BTreeSet::from_iter(state.replicas_of(volume.group_id).map(|it| it.node));
+            let nodes =
+                BTreeSet::from_iter(state.replicas_of(volume.part.group_id).map(|it| it.node));
             assert_eq!(nodes.len(), 3);
         }
     }
@@ -90,7 +99,7 @@ fn a_replica_moves_within_its_node_but_never_beside_another() {
     begin(&mut state, 1, to(id_of(3, 1)));
     switch(&mut state, 1);
     assert_eq!(shards(&state, 1), [0, 0, 1]);
-    assert_eq!(volume(&state, 1).shard, db.shard);
+    assert_eq!(volume(&state, 1).part.shard, db.part.shard);
 }
 
 #[test]
@@ -101,12 +110,12 @@ fn a_new_disk_takes_the_place_of_a_retired_one_once_that_is_empty() {
     let place = |from, to| Wish::Place { from: NodeId(3).at(ShardId(from)), to };
     begin(&mut state, 1, place(0, old));
     switch(&mut state, 1);
-    checked(&mut state, Command::Disk(old, DiskChange::Retired(true)));
+    checked(&mut state, Command::Pool(PoolCommand::Disk(old, DiskChange::Retired(true))));
     refusal_of(&mut state, start(3, 1, new, 1 << 30));
 
     for step in 0..2 {
-        let replica = volume(&state, 1).changes.dropped[0];
-        checked(&mut state, Command::ReplicaRemoved { replica });
+        let replica = volume(&state, 1).part.changes.dropped[0];
+        checked(&mut state, Command::Replica(ReplicaCommand::Removed { replica }));
         if step == 0 {
             begin(&mut state, 1, place(1, id_of(3, 0)));
             switch(&mut state, 1);
@@ -120,7 +129,7 @@ fn a_new_disk_takes_the_place_of_a_retired_one_once_that_is_empty() {
 #[test]
 fn no_maintenance_waits_for_a_disk_that_was_retired_and_taken_out() {
     let mut state = cluster(&[2, 1, 1], 1 << 30, 6);
-    checked(&mut state, Command::Disk(id_of(1, 1), DiskChange::Retired(true)));
+    checked(&mut state, Command::Pool(PoolCommand::Disk(id_of(1, 1), DiskChange::Retired(true))));
     let grant = crate::stops::grant(&state, &[1], 9);
     checked(&mut state, grant);
     let awaited = &state.node(NodeId(1)).unwrap().maintenance.as_ref().unwrap().awaited;

@@ -4,12 +4,15 @@ use ballast_block::DiskClass::Nvme;
 use ballast_block::NodeId;
 use ballast_block::attributes::Attribute::{self, Burst, Iops};
 use ballast_block::attributes::Attributes;
-use ballast_cluster::attributes::{Claim, Modification, ModifyVolume, Profile};
-use ballast_cluster::changes::{Cause, Motive, Step, Wish};
-use ballast_cluster::disks::DiskChange;
+use ballast_cluster::leases::LeaseCommand;
+use ballast_cluster::planner::changes::Wish;
+use ballast_cluster::pools::DiskChange;
+use ballast_cluster::replicas::{Cause, Motive, Step};
+use ballast_cluster::snapshots::SnapshotCommand;
 use ballast_cluster::trash::{Elapsed, TrashCommand};
+use ballast_cluster::volumes::{Claim, Modification, ModifyVolume, Profile, VolumeCommand};
 use ballast_cluster::{
-    CloneVolume, ClusterState, Command, CreateVolume, LeaseMode, RefusalCode, Source,
+    CloneVolume, ClusterCommand, ClusterState, Code, Command, CreateVolume, LeaseMode, Source,
 };
 
 use crate::changes::{begin, cancel, nodes, take};
@@ -25,11 +28,11 @@ pub fn set(attribute: Attribute, value: Option<u64>) -> Modification {
 }
 
 fn command(state: &ClusterState, id: u8, to: Modification) -> Command {
-    Command::ModifyVolume(ModifyVolume {
+    Command::Volume(VolumeCommand::Modify(ModifyVolume {
         volume: volume_id(id),
         seen_revision: state.revision(),
         to,
-    })
+    }))
 }
 
 pub fn modify(state: &mut ClusterState, id: u8, to: Modification) {
@@ -60,14 +63,14 @@ fn no_part_of_a_refused_change_is_applied_and_a_clone_inherits_no_limit() {
     assert_eq!(ready_clone(&mut state, base, 2).limits(), None);
     let before = state.clone();
     for (id, replicas, disks, code) in [
-        (1, Some(2), None, RefusalCode::InvalidArgument),
-        (1, Some(5), None, RefusalCode::FailedPrecondition),
-        (1, Some(1), None, RefusalCode::FailedPrecondition),
-        (1, None, Some(Some(Nvme)), RefusalCode::FailedPrecondition),
-        (2, Some(5), None, RefusalCode::InvalidArgument),
+        (1, Some(2), None, Code::InvalidArgument),
+        (1, Some(5), None, Code::FailedPrecondition),
+        (1, Some(1), None, Code::FailedPrecondition),
+        (1, None, Some(Some(Nvme)), Code::FailedPrecondition),
+        (2, Some(5), None, Code::InvalidArgument),
     ] {
         let asked = command(&state, id, Modification { replicas, disks, ..set(Iops, Some(900)) });
-        assert_eq!(refused(state.apply(asked)).code(), code, "{id} {replicas:?}");
+        assert_eq!(refused(state.apply(asked)).code, code, "{id} {replicas:?}");
         assert_eq!(state, before);
     }
 }
@@ -77,7 +80,10 @@ fn a_recovery_ends_a_goal_of_fewer_replicas_because_it_may_have_lost_its_cancell
     for (goal, after) in [(1, None), (5, Some(5))] {
         let mut state = with_rewrites(5);
         modify(&mut state, 1, Modification { replicas: Some(goal), ..Default::default() });
-        checked(&mut state, Command::Recover { generation: 2, lost: [].into() });
+        checked(
+            &mut state,
+            Command::Cluster(ClusterCommand::Recover { generation: 2, lost: [].into() }),
+        );
         assert_eq!(volume(&state, 1).goal.replicas, after);
     }
 }
@@ -87,8 +93,11 @@ fn a_recovery_cancels_a_change_to_fewer_replicas_too() {
     for (count, cause) in [(1, Some(Cause::Recovered)), (5, None)] {
         let mut state = with_rewrites(5);
         begin(&mut state, 1, Wish::Count(count));
-        checked(&mut state, Command::Recover { generation: 2, lost: [].into() });
-        assert_eq!(volume(&state, 1).changes.cancelled, cause);
+        checked(
+            &mut state,
+            Command::Cluster(ClusterCommand::Recover { generation: 2, lost: [].into() }),
+        );
+        assert_eq!(volume(&state, 1).part.changes.cancelled, cause);
     }
 }
 
@@ -97,14 +106,20 @@ fn the_clones_give_up_their_way_to_another_class_with_their_source() {
     let mut state = with_rewrites(5);
     let base = ready_snapshot(&mut state, 1, "base", 7);
     ready_clone(&mut state, base, 2);
-    let first = *state.replica(volume(&state, 1).replicas[0]).unwrap();
+    let first = *state.replica(volume(&state, 1).part.replicas[0]).unwrap();
     let new = (1..=5).find(|node| !nodes(&state, 1).contains(node)).unwrap();
     for node in (1..=5).filter(|&node| node != first.node.0) {
         crate::disks::change(&mut state, node as u8, DiskChange::Class(Nvme));
     }
     modify(&mut state, 1, Modification { disks: Some(Some(Nvme)), ..Default::default() });
     let add = vec![state.pools_on(NodeId(new)).next().unwrap().id];
-    let step = Step::Begin { add, drop: vec![first.id], bytes: 0, motive: Motive::Goal };
+    let step = Step::Begin {
+        add,
+        drop: vec![first.id],
+        bytes: 0,
+        motive: Motive::Goal,
+        skip_verify: false,
+    };
     take(&mut state, |it| volume(it, 1).change_command(step.clone()));
     assert!(volume(&state, 2).has_goal());
     take(&mut state, |it| cancel(it, 1));
@@ -147,7 +162,11 @@ fn a_goal_can_be_given_up_while_the_source_or_a_clone_has_the_same() {
 fn a_volume_has_256_readers_from_level_6_on() {
     for (mut state, most) in [(with_volume(3), 64), (with_rewrites(3), 256)] {
         for host in 0..300 {
-            state.apply(Command::AcquireLease(acquire(1, &format!("h{host}"), LeaseMode::Readers)));
+            state.apply(Command::Lease(LeaseCommand::Acquire(acquire(
+                1,
+                &format!("h{host}"),
+                LeaseMode::Readers,
+            ))));
         }
         assert_eq!(volume(&state, 1).leases.len(), most);
         assert_eq!(ClusterState::decode(&state.encode()), Ok(state));
@@ -165,7 +184,7 @@ fn attributes_v11() {
     let values = [100, 2, 16 << 20, 1 << 20, 3, 4, 5].map(Some);
     let attributes = Attributes::from(&Attribute::ALL.into_iter().zip(values).collect());
     let profile = Profile { attributes, claim: Some(Box::new(claim)), ..Profile::default() };
-    let Command::CreateVolume(plain) = create("new", 2, 1) else { unreachable!() };
+    let Command::Volume(VolumeCommand::Create(plain)) = create("new", 2, 1) else { unreachable!() };
     let (volume, deleted_at) = (volume_id(1), 7);
     let commands = vec![
         command(
@@ -173,8 +192,11 @@ fn attributes_v11() {
             1,
             Modification { replicas: Some(1), disks: Some(Some(Nvme)), ..set(Iops, None) },
         ),
-        Command::CreateVolume(CreateVolume { profile: profile.clone(), ..plain }),
-        Command::CloneVolume(CloneVolume { profile, ..clone_of(Source::Volume(volume_id(2)), 3) }),
+        Command::Volume(VolumeCommand::Create(CreateVolume { profile: profile.clone(), ..plain })),
+        Command::Snapshot(SnapshotCommand::CloneVolume(CloneVolume {
+            profile,
+            ..clone_of(Source::Volume(volume_id(2)), 3)
+        })),
         Command::Trash(TrashCommand::KeepAll(60)),
         Command::Trash(TrashCommand::Restore { volume, deleted_at, name: "back".to_owned() }),
         Command::Trash(TrashCommand::Purge { volume, deleted_at }),

@@ -7,8 +7,11 @@ use ballast_cluster::backups::{
     Finish, Found, Holder, Id, Job, Keep, Outcome, Progress, Report, Repository, RestoreVolume,
     RestoreWork, Run, Schedule, SetSchedule, Take, Work,
 };
+use ballast_cluster::leases::LeaseCommand;
+use ballast_cluster::snapshots::SnapshotCommand;
+use ballast_cluster::volumes::VolumeCommand;
 use ballast_cluster::{
-    ClusterState, Command, LeaseMode, PoolState, SnapshotPhase, SnapshotsApplied,
+    ClusterCommand, ClusterState, Command, LeaseMode, PoolState, SnapshotPhase, SnapshotsApplied,
 };
 
 use crate::common::snapshots::{
@@ -79,7 +82,9 @@ pub fn finish(job: u64, epoch: u64, outcome: Outcome) -> Command {
 }
 
 pub fn restore(request: u8) -> Command {
-    let Command::CreateVolume(create) = create("again", 2, 3) else { unreachable!() };
+    let Command::Volume(VolumeCommand::Create(create)) = create("again", 2, 3) else {
+        unreachable!()
+    };
     let content = Some(Content { fs_type: Some("xfs".to_owned()) });
     let work =
         RestoreWork { backup: BACKUP, content, skips_damaged: true, ..RestoreWork::default() };
@@ -161,7 +166,7 @@ fn a_volume_that_is_being_restored_is_its_jobs_alone() {
     assert_eq!(volume(&state, 2).leases[0].epoch, Epoch::new(epoch).unwrap());
     let edit = EditWork { backups: vec![BACKUP], edit: Edit::Delete.into(), snapshots: Vec::new() };
     for command in [
-        Command::AcquireLease(acquire(2, "a", LeaseMode::Readers)),
+        Command::Lease(LeaseCommand::Acquire(acquire(2, "a", LeaseMode::Readers))),
         snapshot_of(volume_id(2), "early"),
         ask(61, Work::Edit(edit)),
     ] {
@@ -178,14 +183,20 @@ fn a_restore_in_doubt_keeps_its_volume_until_that_has_spoken_or_is_lost() {
     checked(&mut state, restore(60));
     form(&mut state, 2);
     let generation = state.generation() + 1;
-    checked(&mut state, Command::Recover { generation, lost: Default::default() });
+    checked(
+        &mut state,
+        Command::Cluster(ClusterCommand::Recover { generation, lost: Default::default() }),
+    );
     assert!(
         due(&state).is_empty() && refusal_of(&mut state, delete_volume(2)).contains("recovery")
     );
     // The lost log had deleted it, and left a snapshot.
     let mut said = all_taken(&volume(&state, 2), 9);
     said.cuts.push(cut(id(99).snapshot(), 9, 1 << 20));
-    checked(&mut state, Command::SnapshotsApplied(SnapshotsApplied { ended: true, ..said }));
+    checked(
+        &mut state,
+        Command::Snapshot(SnapshotCommand::Applied(SnapshotsApplied { ended: true, ..said })),
+    );
     assert!(volume(&state, 2).is_live() && volume(&state, 2).snapshots.is_empty());
     for pool in 1..=3 {
         assert_eq!(state.backups().open().count(), 1);
@@ -339,7 +350,7 @@ fn a_series_from_a_repository_is_recorded_until_its_volume_continues_it() {
     let mut state = with_repository();
     let repository = offsite(50).name;
     let series = backups::Series { repository, id: id(1), ..Default::default() };
-    let orphan = backups::orphans::Orphan { volume: id(1), name: "data".to_owned(), series };
+    let orphan = backups::Orphan { volume: id(1), name: "data".to_owned(), series };
     let adopt = Command::from(BackupCommand::Adopt(orphan));
     compare_both(include_str!("golden/adopted-v12.txt"), vec![adopt.clone()], state.clone());
     assert!(state.check_level(&adopt).is_err());

@@ -3,8 +3,12 @@
 use std::collections::BTreeSet;
 
 use ballast_block::{NodeId, ReplicaId, ShardId};
-use ballast_cluster::changes::{Cause, Observed, Stage, Step, Wish, plan, plan_for_clone};
 use ballast_cluster::health::{NodeReportV1, Observation, ReplicaReportV1, Role};
+use ballast_cluster::leases::LeaseCommand;
+use ballast_cluster::planner::changes::{Observed, Wish, plan, plan_for_clone};
+use ballast_cluster::pools::PoolCommand;
+use ballast_cluster::replicas::{Cause, ReplicaCommand, Stage, Step};
+use ballast_cluster::snapshots::SnapshotCommand;
 use ballast_cluster::{
     CloneVolume, ClusterState, Command, LeaseMode, NodeBooted, Pool, PoolState, Reply, Source,
 };
@@ -29,18 +33,18 @@ fn not_planned(state: &ClusterState, id: u8, wish: Wish, observed: &Observed) ->
 
 /// Applies a command that begins a change, and makes its replicas.
 pub fn open(state: &mut ClusterState, command: Command) {
-    for &replica in created(checked(state, command)).joining() {
-        checked(state, Command::ReplicaReady { replica });
+    for &replica in created(checked(state, command)).part.joining() {
+        checked(state, Command::Replica(ReplicaCommand::Ready { replica }));
     }
 }
 
 pub fn begin(state: &mut ClusterState, id: u8, wish: Wish) {
-    open(state, plan(state, &volume(state, id), wish, &all_well()).unwrap().unwrap());
+    open(state, plan(state, &volume(state, id), wish, &all_well()).unwrap().unwrap().command);
 }
 
 pub fn approval(state: &ClusterState, id: u8, term: u64) -> Command {
     let volume = volume(state, id);
-    volume.change_command(Step::Approve { term, voters: volume.replicas_after() })
+    volume.change_command(Step::Approve { term, voters: volume.part.replicas_after() })
 }
 
 /// The report of a leader that has switched, or of one whose new replicas are learners.
@@ -48,8 +52,8 @@ pub fn members(state: &ClusterState, id: u8, term: u64, has_switched: bool) -> C
     let volume = volume(state, id);
     let ids = |ids: &[ReplicaId]| ids.iter().copied().collect();
     let (voters, learners) = match has_switched {
-        true => (volume.replicas_after(), BTreeSet::new()),
-        false => (ids(&volume.replicas), ids(volume.joining())),
+        true => (volume.part.replicas_after(), BTreeSet::new()),
+        false => (ids(&volume.part.replicas), ids(volume.part.joining())),
     };
     volume.change_command(Step::Report { term, index: 7, voters, learners })
 }
@@ -60,7 +64,7 @@ pub fn cancel(state: &ClusterState, id: u8) -> Command {
 
 /// Applies the command that `make` makes, and returns the stage after it.
 pub fn take(state: &mut ClusterState, make: impl Fn(&ClusterState) -> Command) -> Option<Stage> {
-    created(checked(state, make(state))).change().map(|change| change.stage)
+    created(checked(state, make(state))).part.change().map(|change| change.stage)
 }
 
 fn not_taken(state: &mut ClusterState, make: impl Fn(&ClusterState) -> Command) -> String {
@@ -73,24 +77,27 @@ pub fn switch(state: &mut ClusterState, id: u8) {
 }
 
 pub fn nodes(state: &ClusterState, id: u8) -> BTreeSet<u32> {
-    state.replicas_of(volume(state, id).group_id).map(|it| it.node.0).collect()
+    state.replicas_of(volume(state, id).part.group_id).map(|it| it.node.0).collect()
 }
 
 #[test]
 fn the_old_replica_counts_until_the_report_and_its_record_stays_until_its_data_is_gone() {
     let mut state = with_rewrites(5);
-    let old = volume(&state, 1).replicas[2];
+    let old = volume(&state, 1).part.replicas[2];
     begin(&mut state, 1, to(3, 4));
     assert_eq!(plan(&state, &volume(&state, 1), to(3, 4), &all_well()), Ok(None));
     assert!(not_planned(&state, 1, to(2, 5), &all_well()).contains("changing already"));
     take(&mut state, |it| approval(it, 1, 1));
     assert_eq!(nodes(&state, 1), [1, 2, 3].into());
-    assert!(refusal_of(&mut state, Command::ReplicaRemoved { replica: old }).contains("keep its"));
+    assert!(
+        refusal_of(&mut state, Command::Replica(ReplicaCommand::Removed { replica: old }))
+            .contains("keep its")
+    );
     take(&mut state, |it| members(it, 1, 1, true));
     assert_eq!(nodes(&state, 1), [1, 2, 4].into());
     assert_eq!(plan(&state, &volume(&state, 1), to(3, 4), &all_well()), Ok(None));
     assert!(not_planned(&state, 1, to(4, 3), &all_well()).contains("n3 has yet to delete"));
-    checked(&mut state, Command::ReplicaRemoved { replica: old });
+    checked(&mut state, Command::Replica(ReplicaCommand::Removed { replica: old }));
     assert_eq!(state.replicas().count(), 3);
 }
 
@@ -116,10 +123,10 @@ fn a_cancelled_change_gets_no_approval_and_frees_no_member() {
     assert!(not_taken(&mut state, |it| approval(it, 1, 1)).starts_with("Aborted"));
     assert_eq!(take(&mut state, |it| members(it, 1, 1, false)), Some(Stage::Cancelled));
     let before = volume(&state, 1);
-    let (voters, learners) = (before.replicas.iter().copied().collect(), BTreeSet::new());
+    let (voters, learners) = (before.part.replicas.iter().copied().collect(), BTreeSet::new());
     let report = before.change_command(Step::Report { term: 1, index: 7, voters, learners });
     let after = created(checked(&mut state, report));
-    assert_eq!((after.replica_count, &after.changes.dropped[..]), (3, before.joining()));
+    assert_eq!((after.replica_count, &after.part.changes.dropped[..]), (3, before.part.joining()));
 }
 
 #[test]
@@ -127,25 +134,33 @@ fn a_new_disk_that_dies_after_the_approval_cancels_once_the_leader_has_reported(
     let mut state = with_rewrites(5);
     begin(&mut state, 1, to(3, 4));
     take(&mut state, |it| approval(it, 1, 1));
-    let abandon = |guarded| Command::ReplacePool { node: NodeId(4), pool: pool_id(4), guarded };
+    let abandon = |guarded| {
+        Command::Pool(PoolCommand::Replace { node: NodeId(4), pool: pool_id(4), guarded })
+    };
     assert!(refusal_of(&mut state, abandon(true)).contains("is switching"));
     checked(&mut state, abandon(false));
-    assert!(volume(&state, 1).is_switching());
+    assert!(volume(&state, 1).part.is_switching());
     assert_eq!(take(&mut state, |it| members(it, 1, 2, false)), Some(Stage::Cancelled));
-    assert_eq!(volume(&state, 1).changes.cancelled, Some(Cause::PoolLost));
+    assert_eq!(volume(&state, 1).part.changes.cancelled, Some(Cause::PoolLost));
 }
 
 #[test]
 fn a_replacement_pool_that_starts_during_the_switch_gets_its_replica_afterwards() {
     for has_switched in [false, true] {
         let mut state = with_rewrites(5);
-        let abandon = Command::ReplacePool { node: NodeId(3), pool: pool_id(3), guarded: true };
+        let abandon = Command::Pool(PoolCommand::Replace {
+            node: NodeId(3),
+            pool: pool_id(3),
+            guarded: true,
+        });
         let Reply::Replacing { member } = checked(&mut state, abandon) else { panic!() };
         begin(&mut state, 1, to(1, 4));
         take(&mut state, |it| approval(it, 1, 1));
-        let Command::NodeBooted(new) = booted_with(3, 33, 1, 1, 1 << 30) else { panic!() };
+        let Command::Pool(PoolCommand::Booted(new)) = booted_with(3, 33, 1, 1, 1 << 30) else {
+            panic!()
+        };
         let new = NodeBooted { member: Some(member), level: state.level(), ..new };
-        assert_eq!(checked(&mut state, Command::NodeBooted(new)), Reply::Done);
+        assert_eq!(checked(&mut state, Command::Pool(PoolCommand::Booted(new))), Reply::Done);
         take(&mut state, |it| members(it, 1, 1, has_switched));
         let pools = Vec::from_iter(state.replicas_on(NodeId(3)).map(|it| it.pool));
         assert_eq!((pools, state.pool(pool_id(3))), (vec![pool_id(33)], None));
@@ -160,7 +175,7 @@ fn a_node_that_has_missed_a_move_does_not_call_the_new_pool_dispensable() {
     let moving = volume(&state, 1);
     let judge = |state: &ClusterState, voters: Vec<ReplicaId>| {
         let leader = ReplicaReportV1 {
-            group_id: moving.group_id.0,
+            group_id: moving.part.group_id.0,
             role_name: Role::Leader.name().to_owned(),
             voters: voters.iter().map(|id| id.0).collect(),
             ..Default::default()
@@ -172,8 +187,8 @@ fn a_node_that_has_missed_a_move_does_not_call_the_new_pool_dispensable() {
         seen.check_can_be_missed(&Pool { shard: ShardId(1), ..*state.pool(pool_id(4)).unwrap() })
     };
     for state in [&unaware, &state] {
-        assert_eq!(judge(state, moving.replicas.clone()), Ok(()));
-        assert!(judge(state, Vec::from_iter(moving.replicas_after())).is_err());
+        assert_eq!(judge(state, moving.part.replicas.clone()), Ok(()));
+        assert!(judge(state, Vec::from_iter(moving.part.replicas_after())).is_err());
     }
 }
 
@@ -184,7 +199,7 @@ fn a_deletion_removes_the_replicas_of_a_change_too() {
     switch(&mut state, 1);
     begin(&mut state, 1, to(2, 5));
     checked(&mut state, delete_volume(1));
-    assert_eq!(volume(&state, 1).replicas.len(), 5);
+    assert_eq!(volume(&state, 1).part.replicas.len(), 5);
     remove(&mut state, 1);
     assert_eq!(state.replicas().count(), 0);
 }
@@ -215,7 +230,7 @@ fn a_source_keeps_its_old_replica_until_its_clones_have_left_it() {
 fn a_refusal_names_what_is_in_the_way_on_each_node() {
     let mut state = with_rewrites(5);
     checked(&mut state, report(5, PoolState::Ok, 1000 * MIB, 800 * MIB));
-    let bytes = [(volume(&state, 1).group_id, 60 * MIB)].into();
+    let bytes = [(volume(&state, 1).part.group_id, 60 * MIB)].into();
     let seen = Observed { absent: vec![NodeId(4)], bytes, ..Observed::default() };
     for (wish, words) in [
         (Wish::Count(5), "n4 does not answer"),
@@ -235,23 +250,27 @@ fn a_refusal_names_what_is_in_the_way_on_each_node() {
 fn a_clone_with_more_replicas_than_its_source_is_not_used_before_it_has_them() {
     let mut state = with_rewrites(5);
     let base = Source::Snapshot(ready_snapshot(&mut state, 1, "base", 7));
-    let wide = Command::CloneVolume(CloneVolume { replicas: Some(5), ..clone_of(base, 2) });
+    let wide = Command::Snapshot(SnapshotCommand::CloneVolume(CloneVolume {
+        replicas: Some(5),
+        ..clone_of(base, 2)
+    }));
     let mut full = state.clone();
     checked(&mut full, report(5, PoolState::Ok, 1000 * MIB, 860 * MIB));
     assert!(refusal_of(&mut full, wide.clone()).contains("n5 has room for 0"));
     let down = CloneVolume { replicas: Some(5), absent: vec![NodeId(4)], ..clone_of(base, 2) };
-    let said = refusal_of(&mut state, Command::CloneVolume(down));
+    let said = refusal_of(&mut state, Command::Snapshot(SnapshotCommand::CloneVolume(down)));
     assert!(said.contains("n4 does not answer") && said.contains("make it with 3"), "{said}");
     checked(&mut state, wide);
     assert!(form(&mut state, 2).rewrites.flatten.is_some());
-    let lease = Command::AcquireLease(acquire(2, "host", LeaseMode::SingleNodeWriter));
+    let lease =
+        Command::Lease(LeaseCommand::Acquire(acquire(2, "host", LeaseMode::SingleNodeWriter)));
     assert!(refusal_of(&mut state, lease.clone()).contains("still being created"));
     assert!(refusal_of(&mut state, snapshot_of(volume_id(2), "s")).contains("still being created"));
     end_rewrite(&mut state, 2, 9);
     begin(&mut state, 2, Wish::Count(5));
     assert!(not_taken(&mut state, |it| cancel(it, 2)).contains("or delete it"));
     switch(&mut state, 2);
-    assert_eq!(created(checked(&mut state, lease)).replicas.len(), 5);
+    assert_eq!(created(checked(&mut state, lease)).part.replicas.len(), 5);
 }
 
 #[test]
@@ -259,8 +278,8 @@ fn a_source_leaves_no_node_whose_clones_could_not_follow() {
     let mut state = with_rewrites(5);
     let base = Source::Snapshot(ready_snapshot(&mut state, 1, "base", 7));
     let clone = CloneVolume { replicas: Some(1), preferred: vec![NodeId(3)], ..clone_of(base, 2) };
-    checked(&mut state, Command::CloneVolume(clone));
-    let bytes = [(form(&mut state, 2).group_id, 60 * MIB)].into();
+    checked(&mut state, Command::Snapshot(SnapshotCommand::CloneVolume(clone)));
+    let bytes = [(form(&mut state, 2).part.group_id, 60 * MIB)].into();
     let seen = Observed { bytes, ..all_well() };
     let down = Observed { absent: vec![NodeId(3)], ..all_well() };
     for (wish, target) in [(Wish::Count(1), 1), (to(3, 4), 4)] {

@@ -2,21 +2,26 @@
 
 use ballast_block::limits::CLONE_DEPTH_MAX;
 use ballast_block::{Level, NodeId, PoolId};
+use ballast_cluster::pools::PoolCommand;
+use ballast_cluster::replicas::ReplicaCommand;
+use ballast_cluster::snapshots::SnapshotCommand;
+use ballast_cluster::volumes::VolumeCommand;
 use ballast_cluster::{
-    CloneVolume, ClusterState, Command, Listing, NodeBooted, PoolState, ReplicaState, Reply,
-    SnapshotContent, SnapshotPhase, SnapshotsApplied, Source, Volume, VolumePhase,
+    CloneVolume, ClusterCommand, ClusterState, Command, Listing, NodeBooted, Part, PoolState,
+    ReplicaState, Reply, SnapshotContent, SnapshotPhase, SnapshotsApplied, Source, Volume,
+    VolumePhase,
 };
 
 use crate::common::snapshots::*;
 use crate::common::{MIB, booted_with, create, created, pool_id, ready_volume, report, volume_id};
 
 fn cloned(state: &mut ClusterState, command: CloneVolume) -> Volume {
-    created(checked(state, Command::CloneVolume(command)))
+    created(checked(state, Command::Snapshot(SnapshotCommand::CloneVolume(command))))
 }
 
 /// The pools of a volume's replicas that are not lost, sorted.
 fn pools(state: &ClusterState, id: u8) -> Vec<PoolId> {
-    let replicas = state.replicas_of(volume(state, id).group_id);
+    let replicas = state.replicas_of(volume(state, id).part.group_id);
     let mut pools: Vec<PoolId> =
         replicas.filter(|it| it.state.may_serve()).map(|it| it.pool).collect();
     pools.sort();
@@ -26,13 +31,15 @@ fn pools(state: &ClusterState, id: u8) -> Vec<PoolId> {
 /// Abandons the pool of `node`, and starts pool `new` in its place.
 fn replace_pool(state: &mut ClusterState, node: u32, new: u8) {
     let pool = pool_id(node as u8);
-    let replace = Command::ReplacePool { node: NodeId(node), pool, guarded: false };
+    let replace = Command::Pool(PoolCommand::Replace { node: NodeId(node), pool, guarded: false });
     let Reply::Replacing { member } = checked(state, replace) else {
         panic!("the cluster refused to replace the replica")
     };
-    let Command::NodeBooted(start) = booted_with(node, new, 1, 1, 1 << 30) else { unreachable!() };
+    let Command::Pool(PoolCommand::Booted(start)) = booted_with(node, new, 1, 1, 1 << 30) else {
+        unreachable!()
+    };
     let start = NodeBooted { member: Some(member), level: Level(5), ..start };
-    assert_eq!(checked(state, Command::NodeBooted(start)), Reply::Done);
+    assert_eq!(checked(state, Command::Pool(PoolCommand::Booted(start))), Reply::Done);
 }
 
 #[test]
@@ -58,7 +65,8 @@ fn a_clone_rests_on_its_snapshot_and_lies_beside_it() {
 fn a_clone_is_neither_smaller_nor_wider_than_its_source() {
     let mut state = with_volume(5);
     let plain = clone_of(Source::Volume(volume_id(1)), 2);
-    let mut refusal = |command| refusal_of(&mut state, Command::CloneVolume(command));
+    let mut refusal =
+        |command| refusal_of(&mut state, Command::Snapshot(SnapshotCommand::CloneVolume(command)));
     let small = refusal(CloneVolume { size_bytes: Some(8 * MIB), ..plain.clone() });
     assert!(small.starts_with("OutOfRange") && small.contains("16 MiB"), "{small}");
     assert!(refusal(CloneVolume { replicas: Some(5), ..plain.clone() }).contains("which has 3"));
@@ -71,7 +79,10 @@ fn a_clone_avoids_full_pools_and_is_refused_if_it_needs_one() {
     let mut state = with_volume(3);
     let plain = clone_of(Source::Snapshot(ready_snapshot(&mut state, 1, "s", 7)), 2);
     state.apply(report(1, PoolState::Ok, 100, 90));
-    assert!(refusal_of(&mut state, Command::CloneVolume(plain.clone())).contains("90% full"));
+    assert!(
+        refusal_of(&mut state, Command::Snapshot(SnapshotCommand::CloneVolume(plain.clone())))
+            .contains("90% full")
+    );
     cloned(&mut state, CloneVolume { replicas: Some(1), preferred: vec![NodeId(1)], ..plain });
     assert_ne!(pools(&state, 2), [pool_id(1)]);
 }
@@ -83,7 +94,10 @@ fn a_clone_of_a_volume_waits_for_a_hidden_snapshot_that_goes_with_it() {
     let hidden = clone.held().expect("it waits for one");
     assert!(clone.awaits_cut() && state.find_snapshot(&hidden.to_string()).is_none());
     checked(&mut state, delete(hidden));
-    checked(&mut state, Command::ResizeVolume { volume: volume_id(1), size_bytes: 32 * MIB });
+    checked(
+        &mut state,
+        Command::Volume(VolumeCommand::Resize { volume: volume_id(1), size_bytes: 32 * MIB }),
+    );
     take(&mut state, 1, 7);
     let clone = form(&mut state, 2);
     assert_eq!(clone.base().map(|base| base.snapshot), Some(hidden));
@@ -136,7 +150,10 @@ fn depth_is_limited_and_a_chain_goes_with_its_last_clone() {
         checked(&mut state, delete(snapshot));
         checked(&mut state, delete_volume(id));
     }
-    let deeper = Command::CloneVolume(clone_of(Source::Volume(volume_id(last)), 20));
+    let deeper = Command::Snapshot(SnapshotCommand::CloneVolume(clone_of(
+        Source::Volume(volume_id(last)),
+        20,
+    )));
     assert!(refusal_of(&mut state, deeper).contains("more than 8 snapshots"));
     checked(&mut state, delete_volume(last));
     for id in (1..=last).rev() {
@@ -156,7 +173,7 @@ fn a_deleted_base_is_held_and_its_name_is_free() {
     assert_ne!(ready_snapshot(&mut state, 1, "s", 7), base);
     let (_, held) = state.snapshot(base).expect("it is held");
     assert_eq!((held.phase, held.listing), (SnapshotPhase::Ready, Listing::Deleted));
-    let late = Command::CloneVolume(clone_of(Source::Snapshot(base), 3));
+    let late = Command::Snapshot(SnapshotCommand::CloneVolume(clone_of(Source::Snapshot(base), 3)));
     assert!(refusal_of(&mut state, late).starts_with("NotFound"));
 }
 
@@ -180,7 +197,8 @@ fn a_repeated_request_is_recognised_after_the_source_is_gone() {
         (CloneVolume { name: "plain".to_owned(), ..again.clone() }, "created empty"),
         (CloneVolume { size_bytes: Some(32 * MIB), ..again }, "is different"),
     ] {
-        let refusal = refusal_of(&mut state, Command::CloneVolume(command));
+        let refusal =
+            refusal_of(&mut state, Command::Snapshot(SnapshotCommand::CloneVolume(command)));
         assert!(refusal.starts_with("AlreadyExists") && refusal.contains(words), "{refusal}");
     }
     assert!(refusal_of(&mut state, create("clone-2", 9, 3)).contains("has another source"));
@@ -192,7 +210,8 @@ fn a_clone_made_while_a_pool_is_lost_gets_its_replica_with_the_source() {
     let snapshot = ready_snapshot(&mut state, 1, "s", 7);
     checked(&mut state, report(2, PoolState::Lost, 1 << 30, 0));
     let clone = ready_clone(&mut state, snapshot, 2);
-    let states: Vec<ReplicaState> = state.replicas_of(clone.group_id).map(|it| it.state).collect();
+    let states: Vec<ReplicaState> =
+        state.replicas_of(clone.part.group_id).map(|it| it.state).collect();
     assert_eq!(states, [ReplicaState::Ready, ReplicaState::Ready, ReplicaState::Lost]);
     let mut worse = state.clone();
     replace_pool(&mut state, 2, 22);
@@ -200,7 +219,10 @@ fn a_clone_made_while_a_pool_is_lost_gets_its_replica_with_the_source() {
 
     checked(&mut worse, report(3, PoolState::Lost, 1 << 30, 0));
     let late = clone_of(Source::Snapshot(snapshot), 3);
-    assert!(refusal_of(&mut worse, Command::CloneVolume(late.clone())).contains("only 1 left"));
+    assert!(
+        refusal_of(&mut worse, Command::Snapshot(SnapshotCommand::CloneVolume(late.clone())))
+            .contains("only 1 left")
+    );
     cloned(&mut worse, CloneVolume { replicas: Some(1), ..late });
 }
 
@@ -209,11 +231,14 @@ fn a_source_is_replaced_before_its_clones_whatever_their_ids() {
     let mut state = with_volume(3);
     let snapshot = ready_snapshot(&mut state, 1, "s", 7);
     ready_clone(&mut state, snapshot, 2);
-    let first = volume(&state, 1).replicas[0];
-    assert_eq!(checked(&mut state, Command::ReplaceReplica { replica: first }), Reply::Done);
+    let first = volume(&state, 1).part.replicas[0];
+    assert_eq!(
+        checked(&mut state, Command::Replica(ReplicaCommand::Replace { replica: first })),
+        Reply::Done
+    );
     replace_pool(&mut state, 1, 11);
     let on_new = state.replicas().filter(|it| it.pool == pool_id(11)).map(|it| it.group_id);
-    assert!(on_new.eq([1, 2].map(|id| volume(&state, id).group_id)));
+    assert!(on_new.eq([1, 2].map(|id| volume(&state, id).part.group_id)));
 }
 
 #[test]
@@ -221,10 +246,19 @@ fn after_a_recovery_a_clone_follows_its_source() {
     let mut state = with_volume(5);
     let snapshot = ready_snapshot(&mut state, 1, "s", 7);
     ready_clone(&mut state, snapshot, 2);
-    checked(&mut state, Command::Recover { generation: 2, lost: [pool_id(2), pool_id(3)].into() });
+    checked(
+        &mut state,
+        Command::Cluster(ClusterCommand::Recover {
+            generation: 2,
+            lost: [pool_id(2), pool_id(3)].into(),
+        }),
+    );
     let left = |state: &mut ClusterState, id| {
-        let Volume { group_id, replicas, .. } = volume(state, id);
-        checked(state, Command::ReplicasLeft { group_id, members: [replicas[0]].into() });
+        let Part { group_id, replicas, .. } = volume(state, id).part;
+        checked(
+            state,
+            Command::Replica(ReplicaCommand::Left { group_id, members: [replicas[0]].into() }),
+        );
     };
     left(&mut state, 2);
     assert_eq!(pools(&state, 2), [pool_id(1)], "its base is nowhere else yet");
@@ -239,7 +273,7 @@ fn a_clone_whose_cut_is_lost_is_deleted() {
     let hidden = cloned(&mut state, clone_of(Source::Volume(volume_id(1)), 2)).held();
     let (cuts, absent) = (Vec::new(), hidden.into_iter().collect());
     let report = SnapshotsApplied { cuts, absent, ..all_taken(&volume(&state, 1), 0) };
-    checked(&mut state, Command::SnapshotsApplied(report));
+    checked(&mut state, Command::Snapshot(SnapshotCommand::Applied(report)));
     remove(&mut state, 2);
     take(&mut state, 1, 0);
     assert_eq!((state.volumes().count(), state.snapshots().count()), (1, 0));

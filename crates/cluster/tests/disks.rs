@@ -2,10 +2,12 @@
 
 use ballast_block::DiskClass::{self, Hdd, Nvme, Ssd};
 use ballast_block::{Level, NodeId, ShardId};
-use ballast_cluster::changes::{Wish, plan};
-use ballast_cluster::disks::{Condition, DiskChange};
 use ballast_cluster::health::{NodeReportV1, Observation};
-use ballast_cluster::roster::RosterCommand;
+use ballast_cluster::nodes::RosterCommand;
+use ballast_cluster::planner::changes::{Wish, plan};
+use ballast_cluster::pools::{Condition, DiskChange, PoolCommand};
+use ballast_cluster::snapshots::SnapshotCommand;
+use ballast_cluster::volumes::VolumeCommand;
 use ballast_cluster::{CloneVolume, ClusterState, Command, CreateVolume, PoolState, Reply, Source};
 
 use crate::changes::{all_well, nodes, to};
@@ -18,12 +20,17 @@ pub const SLOW: DiskChange = DiskChange::Condition(Condition::Slow);
 pub const FAILING: DiskChange = DiskChange::Condition(Condition::Failing);
 
 pub fn change(state: &mut ClusterState, pool: u8, change: DiskChange) {
-    assert_eq!(checked(state, Command::Disk(pool_id(pool), change)), Reply::Done);
+    assert_eq!(
+        checked(state, Command::Pool(PoolCommand::Disk(pool_id(pool), change))),
+        Reply::Done
+    );
 }
 
 pub fn on(disks: DiskClass, create: Command) -> Command {
-    let Command::CreateVolume(it) = create else { panic!("not a creation: {create}") };
-    Command::CreateVolume(CreateVolume { disks: Some(disks), ..it })
+    let Command::Volume(VolumeCommand::Create(it)) = create else {
+        panic!("not a creation: {create}")
+    };
+    Command::Volume(VolumeCommand::Create(CreateVolume { disks: Some(disks), ..it }))
 }
 
 fn with_classes(classes: &[DiskClass]) -> ClusterState {
@@ -56,7 +63,7 @@ fn a_class_chooses_the_shard() {
     let mut state = cluster_of_shards(3, 2);
     rise(&mut state, Level(6));
     [11, 21, 31].into_iter().for_each(|pool| change(&mut state, pool, DiskChange::Class(Nvme)));
-    assert_eq!(created(state.apply(on(Nvme, create("db", 1, 3)))).shard, ShardId(1));
+    assert_eq!(created(state.apply(on(Nvme, create("db", 1, 3)))).part.shard, ShardId(1));
 }
 
 #[test]
@@ -67,7 +74,8 @@ fn a_class_that_is_not_there_or_not_the_volumes_is_refused() {
     let db = created(state.apply(on(Ssd, create("db", 1, 1))));
     assert_eq!(created(state.apply(on(Ssd, create("db", 2, 1)))), db);
     assert!(refusal_of(&mut state, on(Hdd, create("db", 2, 1))).starts_with("AlreadyExists"));
-    for command in [on(Ssd, create("db", 2, 1)), Command::Disk(pool_id(1), SLOW)] {
+    for command in [on(Ssd, create("db", 2, 1)), Command::Pool(PoolCommand::Disk(pool_id(1), SLOW))]
+    {
         assert!(with_volume(3).check_level(&command).is_err(), "{command} at level 5");
     }
 }
@@ -78,10 +86,18 @@ fn a_clone_has_the_class_of_its_source() {
     state.apply(on(Ssd, create("db", 1, 1)));
     form(&mut state, 1);
     let source = Source::Snapshot(ready_snapshot(&mut state, 1, "base", 7));
-    let clone = |id, disks| Command::CloneVolume(CloneVolume { disks, ..clone_of(source, id) });
+    let clone = |id, disks| {
+        Command::Snapshot(SnapshotCommand::CloneVolume(CloneVolume {
+            disks,
+            ..clone_of(source, id)
+        }))
+    };
     assert!(refusal_of(&mut state, clone(2, Some(Hdd))).contains("which asks for ssd disks"));
     let wide = CloneVolume { replicas: Some(3), ..clone_of(source, 2) };
-    assert!(refusal_of(&mut state, Command::CloneVolume(wide)).contains("to have ssd disks"));
+    assert!(
+        refusal_of(&mut state, Command::Snapshot(SnapshotCommand::CloneVolume(wide)))
+            .contains("to have ssd disks")
+    );
     for (id, asked) in [(2, None), (3, Some(Ssd))] {
         assert_eq!(created(checked(&mut state, clone(id, asked))).disks, Some(Ssd));
     }
@@ -123,8 +139,13 @@ fn slow_is_better_than_failing_and_that_than_absent() {
     for (id, mark, expected) in [(1, SLOW, 3), (2, FAILING, 2)] {
         change(&mut state, 2, FAILING);
         change(&mut state, 3, mark);
-        let Command::CreateVolume(it) = create(&format!("v{id}"), id, 1) else { unreachable!() };
-        state.apply(Command::CreateVolume(CreateVolume { absent: vec![NodeId(1)], ..it }));
+        let Command::Volume(VolumeCommand::Create(it)) = create(&format!("v{id}"), id, 1) else {
+            unreachable!()
+        };
+        state.apply(Command::Volume(VolumeCommand::Create(CreateVolume {
+            absent: vec![NodeId(1)],
+            ..it
+        })));
         assert_eq!(nodes(&state, id), [expected].into());
     }
 }
@@ -154,7 +175,7 @@ fn only_an_administrator_takes_back_that_a_disk_is_failing() {
     change(&mut state, 4, DiskChange::Retired(false));
     assert!(moved(&state).is_ok());
     state.apply(report(4, PoolState::Lost, 1 << 30, 0));
-    refusal_of(&mut state, Command::Disk(pool_id(4), DiskChange::Retired(true)));
+    refusal_of(&mut state, Command::Pool(PoolCommand::Disk(pool_id(4), DiskChange::Retired(true))));
 }
 
 #[test]

@@ -16,15 +16,18 @@ use crate::common::{
 use crate::disks::{FAILING, SLOW, on};
 use ballast_block::checksum::crc32;
 use ballast_block::{DiskClass, Epoch, GroupId, Level, NodeId, ReplicaId, Sequence, SnapshotId};
-use ballast_cluster::changes::{Motive, Step};
-use ballast_cluster::disks::DiskChange;
+use ballast_cluster::leases::LeaseCommand;
+use ballast_cluster::nodes::RosterCommand;
 use ballast_cluster::notices::{Event, Notice};
-use ballast_cluster::roster::RosterCommand;
+use ballast_cluster::pools::{DiskChange, PoolCommand};
+use ballast_cluster::replicas::{Motive, ReplicaCommand, Step};
+use ballast_cluster::snapshots::SnapshotCommand;
 use ballast_cluster::stops::StopCommand;
+use ballast_cluster::volumes::VolumeCommand;
 use ballast_cluster::{
-    AcquireLease, CloneVolume, ClusterState, Command, CommandError, CreateSnapshot, CutReport,
-    LeaseMode, NodeBooted, PoolStart, PoolState, READER_VERSION, Refusal, RefusalCode, Reply,
-    RewritesApplied, RollbackVolume, SnapshotContent, SnapshotsApplied, Source, StateError,
+    AcquireLease, CloneVolume, ClusterCommand, ClusterState, Code, Command, CommandError,
+    CreateSnapshot, CutReport, Error, LeaseMode, NodeBooted, PoolStart, PoolState, READER_VERSION,
+    Reply, RewritesApplied, RollbackVolume, SnapshotContent, SnapshotsApplied, Source, StateError,
 };
 
 const COMMANDS: &str = include_str!("golden/commands-v1.txt");
@@ -61,11 +64,11 @@ fn one_of_each() -> Vec<Command> {
         booted(2, 7, 0x1122_3344_5566_7788, 1 << 40),
         report(2, PoolState::Failed, 1 << 40, 1 << 39),
         create("pvc-1", 3, 3),
-        Command::ReplicaReady { replica: ReplicaId(1001) },
-        Command::GroupFormed { group_id: GroupId(1) },
-        Command::ResizeVolume { volume: volume_id(3), size_bytes: 1 << 30 },
-        Command::DeleteVolume { volume: volume_id(3) },
-        Command::ReplicaRemoved { replica: ReplicaId(1001) },
+        Command::Replica(ReplicaCommand::Ready { replica: ReplicaId(1001) }),
+        Command::Replica(ReplicaCommand::GroupFormed { group_id: GroupId(1) }),
+        Command::Volume(VolumeCommand::Resize { volume: volume_id(3), size_bytes: 1 << 30 }),
+        Command::Volume(VolumeCommand::Delete { volume: volume_id(3) }),
+        Command::Replica(ReplicaCommand::Removed { replica: ReplicaId(1001) }),
     ]
 }
 
@@ -76,8 +79,8 @@ fn one_of_everything() -> ClusterState {
     ready_volume(&mut state, "ready", 1, 3);
     state.apply(create("creating", 2, 1));
     let deleting = ready_volume(&mut state, "deleting", 3, 3);
-    state.apply(Command::DeleteVolume { volume: deleting.id });
-    state.apply(Command::ReplicaRemoved { replica: deleting.replicas[0] });
+    state.apply(Command::Volume(VolumeCommand::Delete { volume: deleting.id }));
+    state.apply(Command::Replica(ReplicaCommand::Removed { replica: deleting.part.replicas[0] }));
     state.apply(report(2, PoolState::Lost, 1 << 30, 1 << 20));
     state.apply(booted_with(3, 33, 1, 9, 1 << 30));
     state.apply(report(33, PoolState::Failed, 1 << 30, 1 << 10));
@@ -86,15 +89,17 @@ fn one_of_everything() -> ClusterState {
 
 /// The commands of reader version 2.
 fn one_of_each_2() -> Vec<Command> {
-    let Command::NodeBooted(mut booted) = booted(2, 7, 0x1122_3344_5566_7788, 1 << 40) else {
+    let Command::Pool(PoolCommand::Booted(mut booted)) =
+        booted(2, 7, 0x1122_3344_5566_7788, 1 << 40)
+    else {
         unreachable!()
     };
     (booted.settled, booted.settled_boot, booted.offered) = (0x0102_0304, 6, 0x0506_0708);
     booted.member = Some(ReplicaId(1007));
     vec![
-        Command::NodeBooted(booted),
-        Command::ReplacePool { node: NodeId(2), pool: pool_id(2), guarded: false },
-        Command::ReplaceReplica { replica: ReplicaId(1001) },
+        Command::Pool(PoolCommand::Booted(booted)),
+        Command::Pool(PoolCommand::Replace { node: NodeId(2), pool: pool_id(2), guarded: false }),
+        Command::Replica(ReplicaCommand::Replace { replica: ReplicaId(1001) }),
     ]
 }
 
@@ -162,9 +167,11 @@ fn commands_v2() {
 #[test]
 fn commands_v3() {
     let booted = on_shard(1, booted(2, 7, 0x1122_3344_5566_7788, 1 << 40));
-    let Command::NodeBooted(older) = booted_with(2, 2, 7, 5, 1 << 40) else { unreachable!() };
+    let Command::Pool(PoolCommand::Booted(older)) = booted_with(2, 2, 7, 5, 1 << 40) else {
+        unreachable!()
+    };
     let told = Some(PoolStart { boot_counter: 9, incarnation: 0x1122_3344 });
-    let older = Command::NodeBooted(NodeBooted { told, ..older });
+    let older = Command::Pool(PoolCommand::Booted(NodeBooted { told, ..older }));
     compare_commands(COMMANDS_3, vec![booted, older]);
 }
 
@@ -174,8 +181,12 @@ fn commands_v4() {
     let reader = AcquireLease { read_only: true, ..acquire(3, "n2", LeaseMode::Readers) };
     let commands = vec![
         preferring(&[3, 1], create("pvc-1", 3, 3)),
-        Command::AcquireLease(of_volume(acquire(3, "n1", LeaseMode::SingleNodeWriter))),
-        Command::AcquireLease(of_volume(forced(reader, "n1 burnt down"))),
+        Command::Lease(LeaseCommand::Acquire(of_volume(acquire(
+            3,
+            "n1",
+            LeaseMode::SingleNodeWriter,
+        )))),
+        Command::Lease(LeaseCommand::Acquire(of_volume(forced(reader, "n1 burnt down")))),
         release(3, "n1", 0),
         release(3, "n1", 7),
     ];
@@ -185,17 +196,20 @@ fn commands_v4() {
 /// Reader version 5: guarded pool replacement and absent nodes.
 #[test]
 fn commands_v5() {
-    let guarded = Command::ReplacePool { node: NodeId(2), pool: pool_id(2), guarded: true };
-    let Command::CreateVolume(mut create) = create("pvc-1", 3, 3) else { unreachable!() };
+    let guarded =
+        Command::Pool(PoolCommand::Replace { node: NodeId(2), pool: pool_id(2), guarded: true });
+    let Command::Volume(VolumeCommand::Create(mut create)) = create("pvc-1", 3, 3) else {
+        unreachable!()
+    };
     create.absent = vec![NodeId(3), NodeId(1)];
-    let commands = vec![guarded, Command::CreateVolume(create)];
+    let commands = vec![guarded, Command::Volume(VolumeCommand::Create(create))];
     compare_commands(COMMANDS_5, commands);
 }
 
 /// Reader version 6: cluster-wide epochs, and lease commands that are conditional on a revision.
 #[test]
 fn commands_v6() {
-    let acquire = Command::AcquireLease(acquire(3, "n1", LeaseMode::Writers));
+    let acquire = Command::Lease(LeaseCommand::Acquire(acquire(3, "n1", LeaseMode::Writers)));
     let commands = vec![
         acquire.clone(),
         seen(0, acquire.clone()),
@@ -211,18 +225,23 @@ fn commands_v6() {
 fn risen() -> Command {
     let start = |node| PoolStart { boot_counter: 1, incarnation: u64::from(node) };
     let starts: BTreeMap<_, _> = (1..=3).map(|node| (pool_id(node), start(node))).collect();
-    Command::RaiseLevel { to: Level(2), starts }
+    Command::Cluster(ClusterCommand::RaiseLevel { to: Level(2), starts })
 }
 
 /// Reader version 7 (level 2): raising the level, a starting pool's level, and recovery.
 #[test]
 fn commands_v7() {
-    let Command::NodeBooted(booted) = booted(2, 7, 5, 1 << 40) else { unreachable!() };
-    let start = Command::NodeBooted(NodeBooted { level: Level(2), ..booted });
+    let Command::Pool(PoolCommand::Booted(booted)) = booted(2, 7, 5, 1 << 40) else {
+        unreachable!()
+    };
+    let start = Command::Pool(PoolCommand::Booted(NodeBooted { level: Level(2), ..booted }));
     assert_eq!((risen().min_reader(), start.min_reader()), (7, 6), "older programs ignore it");
-    let recover = Command::Recover { generation: 2, lost: [pool_id(1), pool_id(2)].into() };
+    let recover = Command::Cluster(ClusterCommand::Recover {
+        generation: 2,
+        lost: [pool_id(1), pool_id(2)].into(),
+    });
     let members = [ReplicaId(1001), ReplicaId(1004)].into();
-    let left = Command::ReplicasLeft { group_id: GroupId(3), members };
+    let left = Command::Replica(ReplicaCommand::Left { group_id: GroupId(3), members });
     assert_eq!((recover.min_reader(), left.min_reader()), (7, 7));
     compare_commands(COMMANDS_7, vec![risen(), start, recover, left]);
 }
@@ -241,8 +260,8 @@ fn commands_v8() {
     let (volume, absent) = (volume_id(3), vec![SNAPSHOT]);
     let commands = vec![
         snapshot_of(volume, "nightly"),
-        Command::DeleteSnapshot { snapshot: SNAPSHOT, force: true },
-        Command::SnapshotsApplied(SnapshotsApplied {
+        Command::Snapshot(SnapshotCommand::Delete { snapshot: SNAPSHOT, force: true }),
+        Command::Snapshot(SnapshotCommand::Applied(SnapshotsApplied {
             volume,
             revision: 4,
             cuts,
@@ -250,8 +269,8 @@ fn commands_v8() {
             ended: true,
             at_ms: 5,
             rewrites: None,
-        }),
-        Command::DoubtSnapshots { volume },
+        })),
+        Command::Snapshot(SnapshotCommand::Doubt { volume }),
     ];
     assert!(commands.iter().all(|command| command.min_reader() == 8));
     compare_commands(COMMANDS_8, commands);
@@ -261,8 +280,12 @@ fn commands_v8() {
 #[test]
 fn commands_v9() {
     let (host, epoch) = ("n1".to_owned(), Epoch::new(9));
-    let release =
-        Command::ReleaseSnapshotLease { snapshot: SNAPSHOT, host, epoch, seen_revision: None };
+    let release = Command::Lease(LeaseCommand::ReleaseSnapshot {
+        snapshot: SNAPSHOT,
+        host,
+        epoch,
+        seen_revision: None,
+    });
     let commands = vec![read(SNAPSHOT, "n1"), release];
     assert!(commands.iter().all(|command| command.min_reader() == 9));
     compare_commands(COMMANDS_9, commands);
@@ -278,7 +301,8 @@ fn commands_v10() {
         absent: vec![NodeId(3)],
         ..clone_of(Source::Volume(volume_id(3)), 4)
     };
-    let commands = [clone_of(Source::Snapshot(SNAPSHOT), 4), full].map(Command::CloneVolume);
+    let commands = [clone_of(Source::Snapshot(SNAPSHOT), 4), full]
+        .map(|command| Command::Snapshot(SnapshotCommand::CloneVolume(command)));
     assert!(commands.iter().all(|command| command.min_reader() == 10));
     compare_commands(COMMANDS_10, commands.into());
 }
@@ -291,9 +315,10 @@ fn one_of_each_snapshot() -> ClusterState {
     let report = SnapshotsApplied { absent: vec![lost], ..all_taken(&volume(&state, 1), 0) };
     ready_clone(&mut state, blank, 2);
     ready_clone(&mut state, base, 3);
-    let awaiting = Command::CloneVolume(clone_of(Source::Volume(volume_id(3)), 4));
+    let awaiting =
+        Command::Snapshot(SnapshotCommand::CloneVolume(clone_of(Source::Volume(volume_id(3)), 4)));
     let rest = [read(leased, "n1"), delete(blank), delete(base), delete_volume(1), awaiting];
-    for command in [Command::SnapshotsApplied(report)].into_iter().chain(rest) {
+    for command in [Command::Snapshot(SnapshotCommand::Applied(report))].into_iter().chain(rest) {
         assert!(!matches!(state.apply(command), Reply::Refused(_)));
     }
     state
@@ -310,20 +335,38 @@ fn state_v10() {
 /// Reader version 11: rewrites, the times of cuts, absent nodes, guarded leases of snapshots.
 #[test]
 fn commands_v11() {
-    let Command::CreateSnapshot(plain) = snapshot_of(volume_id(3), "s") else { unreachable!() };
+    let Command::Snapshot(SnapshotCommand::Create(plain)) = snapshot_of(volume_id(3), "s") else {
+        unreachable!()
+    };
     let applied = all_taken(&volume(&with_volume(3), 1), 0);
     let rewrites = Some(RewritesApplied { ended: 4, flattened: Some(Sequence(9)) });
     let cuts = vec![CutReport { at_ms: Some(77), ..cut(SNAPSHOT, 7, 1 << 30) }];
     let (snapshot, host, seen_revision) = (SNAPSHOT, || "backup".to_owned(), Some(5));
     let forced = RollbackVolume { force: true, skip_damaged: true, ..rollback(3, SNAPSHOT, 2) };
     let commands = vec![
-        Command::RollbackVolume(forced),
+        Command::Snapshot(SnapshotCommand::RollbackVolume(forced)),
         flatten(3),
-        Command::CreateSnapshot(CreateSnapshot { absent: vec![NodeId(3)], ..plain }),
-        Command::SnapshotsApplied(SnapshotsApplied { rewrites, ..applied.clone() }),
-        Command::SnapshotsApplied(SnapshotsApplied { cuts, ..applied }),
-        Command::AcquireSnapshotLease { snapshot, host: host(), at_ms: 1, seen_revision },
-        Command::ReleaseSnapshotLease { snapshot, host: host(), epoch: None, seen_revision },
+        Command::Snapshot(SnapshotCommand::Create(CreateSnapshot {
+            absent: vec![NodeId(3)],
+            ..plain
+        })),
+        Command::Snapshot(SnapshotCommand::Applied(SnapshotsApplied {
+            rewrites,
+            ..applied.clone()
+        })),
+        Command::Snapshot(SnapshotCommand::Applied(SnapshotsApplied { cuts, ..applied })),
+        Command::Lease(LeaseCommand::AcquireSnapshot {
+            snapshot,
+            host: host(),
+            at_ms: 1,
+            seen_revision,
+        }),
+        Command::Lease(LeaseCommand::ReleaseSnapshot {
+            snapshot,
+            host: host(),
+            epoch: None,
+            seen_revision,
+        }),
     ];
     assert!(commands.iter().all(|command| command.min_reader() == 11));
     compare_commands(COMMANDS_11, commands);
@@ -339,7 +382,7 @@ fn state_v11() {
         state.apply(flatten(id));
     }
     end_rewrite(&mut state, 2, 9);
-    state.apply(Command::RollbackVolume(rollback(1, base, 0)));
+    state.apply(Command::Snapshot(SnapshotCommand::RollbackVolume(rollback(1, base, 0))));
     let golden: String = STATE_11.lines().collect();
     assert_eq!(golden, hex(&state.encode()));
     assert_eq!(ClusterState::decode(&unhex(&golden)), Ok(state));
@@ -355,6 +398,7 @@ fn changes_v11() {
         drop: vec![ReplicaId(1000)],
         bytes: 7,
         motive: Motive::Asked,
+        skip_verify: false,
     };
     let mut commands = vec![state.find_volume("data").unwrap().change_command(begin)];
     let steps: [fn(&ClusterState) -> Command; 3] = [
@@ -390,7 +434,7 @@ fn roster_v11() {
 fn stand_in_v11() {
     let mut state = crate::common::cluster_of_shards(1, 2);
     crate::common::snapshots::rise(&mut state, ballast_block::Level(6));
-    let command = Command::Roster(ballast_cluster::roster::RosterCommand::StandIn(NodeId(1)));
+    let command = Command::Roster(ballast_cluster::nodes::RosterCommand::StandIn(NodeId(1)));
     state.apply(command.clone());
     compare_both(include_str!("golden/stand-in-v11.txt"), vec![command], state);
 }
@@ -416,6 +460,7 @@ fn planner_v11() {
             drop,
             bytes: 7,
             motive: Motive::Drain,
+            skip_verify: false,
         }),
         Command::Roster(RosterCommand::PausePlanner(true)),
         Command::Notice(Notice::Record(Event {
@@ -442,10 +487,15 @@ fn disks_v11() {
         (3, FAILING),
         (3, DiskChange::Retired(true)),
     ];
-    let mut commands = Vec::from_iter(changes.map(|(pool, it)| Command::Disk(pool_id(pool), it)));
+    let mut commands = Vec::from_iter(
+        changes.map(|(pool, it)| Command::Pool(PoolCommand::Disk(pool_id(pool), it))),
+    );
     commands.push(on(DiskClass::Nvme, create("fast", 2, 1)));
     let clone = clone_of(Source::Volume(volume_id(2)), 3);
-    commands.push(Command::CloneVolume(CloneVolume { disks: Some(DiskClass::Nvme), ..clone }));
+    commands.push(Command::Snapshot(SnapshotCommand::CloneVolume(CloneVolume {
+        disks: Some(DiskClass::Nvme),
+        ..clone
+    })));
     assert!(commands.iter().all(|command| command.min_reader() == 11));
     commands.iter().for_each(|command| _ = state.apply(command.clone()));
     compare_both(DISKS_11, commands, state);
@@ -455,7 +505,8 @@ fn disks_v11() {
 fn replies_v10() {
     let mut state = one_of_each_snapshot();
     let leased = asked(state.apply(snapshot_of(volume_id(1), "leased")));
-    let refusal = Refusal::Forwarded { code: RefusalCode::OutOfRange, message: "small".to_owned() };
+    let refusal =
+        Error { code: Code::OutOfRange, reason: Default::default(), message: "small".to_owned() };
     let replies =
         [Reply::Snapshot(leased), Reply::Volume(volume(&state, 4)), Reply::Refused(refusal)];
     let now: String = replies.iter().map(|reply| hex(&reply.encode()) + "\n").collect();
@@ -475,7 +526,7 @@ fn replies_v1() {
         lost: vec![ReplicaId(1000)],
     };
     let message = "pool is gone".to_owned();
-    let refusal = Refusal::Forwarded { code: RefusalCode::NotFound, message };
+    let refusal = Error { code: Code::NotFound, reason: Default::default(), message };
     let volume = state.apply(create("pvc-1", 3, 3));
     let replies = [Reply::Done, volume, rolled_back, Reply::Refused(refusal)];
     let now: String = replies.iter().map(|reply| hex(&reply.encode()) + "\n").collect();
@@ -526,12 +577,12 @@ fn one_of_each_lease(asked: fn(AcquireLease) -> AcquireLease) -> ClusterState {
         ready_volume(&mut state, &format!("v-{id}"), id, 1);
         for host in ["n2", "n1"] {
             let lease = forced(acquire(id, host, mode), "n2 is cut off");
-            state.apply(Command::AcquireLease(asked(lease)));
+            state.apply(Command::Lease(LeaseCommand::Acquire(asked(lease))));
         }
     }
     ready_volume(&mut state, "released", 6, 1);
     let read_only = AcquireLease { read_only: true, ..acquire(6, "n1", SingleNodeWriter) };
-    state.apply(Command::AcquireLease(asked(read_only)));
+    state.apply(Command::Lease(LeaseCommand::Acquire(asked(read_only))));
     state.apply(release(6, "n1", 0));
     state
 }

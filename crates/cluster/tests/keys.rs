@@ -3,7 +3,9 @@
 use ballast_block::KeyId;
 use ballast_cluster::keys::erasures::{Erased, pools_with_plain_data};
 use ballast_cluster::keys::{KeyCommand, Rekey, Restore};
-use ballast_cluster::{CloneVolume, ClusterState, Command, CreateVolume, Source};
+use ballast_cluster::snapshots::SnapshotCommand;
+use ballast_cluster::volumes::VolumeCommand;
+use ballast_cluster::{CloneVolume, ClusterCommand, ClusterState, Command, CreateVolume, Source};
 
 use crate::common::snapshots::{
     checked, clone_of, form, ready_clone, ready_snapshot, refusal_of, rise, take, volume,
@@ -17,8 +19,10 @@ pub fn key(name: &str, version: u32) -> KeyId {
 }
 
 pub fn with_key(key: &str, create: Command) -> Command {
-    let Command::CreateVolume(it) = create else { panic!("not a creation: {create}") };
-    Command::CreateVolume(CreateVolume { key: Some(key.to_owned()), ..it })
+    let Command::Volume(VolumeCommand::Create(it)) = create else {
+        panic!("not a creation: {create}")
+    };
+    Command::Volume(VolumeCommand::Create(CreateVolume { key: Some(key.to_owned()), ..it }))
 }
 
 pub fn rekey(id: u8, key: &str, seen: Option<u64>) -> Command {
@@ -63,7 +67,10 @@ fn a_volume_that_is_to_be_encrypted_is_never_made_plain() {
     assert!(refusal.contains("is not encrypted"), "{refusal}");
     let source = Source::Snapshot(ready_snapshot(&mut state, 1, "base", 7));
     let clone = CloneVolume { key: Some("a".to_owned()), ..clone_of(source, 4) };
-    assert!(refusal_of(&mut state, Command::CloneVolume(clone)).contains("volume rekey"));
+    assert!(
+        refusal_of(&mut state, Command::Snapshot(SnapshotCommand::CloneVolume(clone)))
+            .contains("volume rekey")
+    );
 }
 
 #[test]
@@ -72,9 +79,9 @@ fn a_clone_has_the_key_of_its_source_unless_it_names_one() {
     checked(&mut state, with_key("a", create("secret", 2, 3)));
     form(&mut state, 2);
     let source = Source::Snapshot(ready_snapshot(&mut state, 2, "base", 7));
-    checked(&mut state, Command::CloneVolume(clone_of(source, 3)));
+    checked(&mut state, Command::Snapshot(SnapshotCommand::CloneVolume(clone_of(source, 3))));
     let other = CloneVolume { key: Some("b".to_owned()), ..clone_of(source, 4) };
-    checked(&mut state, Command::CloneVolume(other));
+    checked(&mut state, Command::Snapshot(SnapshotCommand::CloneVolume(other)));
     assert_eq!([3, 4].map(|id| key_of(&state, id).unwrap()), ["a", "b"]);
 }
 
@@ -102,7 +109,10 @@ fn keys_v11() {
         with_key("a", create("secret", 2, 3)),
         Command::Key(KeyCommand::Rewrap(vec![volume_id(1), volume_id(2)])),
         rekey(1, "a", None),
-        Command::CloneVolume(CloneVolume { key: Some("a".to_owned()), ..clone_of(source, 4) }),
+        Command::Snapshot(SnapshotCommand::CloneVolume(CloneVolume {
+            key: Some("a".to_owned()),
+            ..clone_of(source, 4)
+        })),
     ];
     assert!(commands.iter().all(|command| command.min_reader() == 11));
     commands.iter().for_each(|command| _ = checked(&mut state, command.clone()));
@@ -113,8 +123,12 @@ fn keys_v11() {
 fn after_a_recovery_clones_wait_for_the_key_that_the_leader_reports() {
     let mut state = with_keys();
     rise(&mut state, ballast_block::Level(7));
-    checked(&mut state, Command::Recover { generation: 2, lost: [].into() });
-    let clone = Command::CloneVolume(clone_of(Source::Volume(volume_id(1)), 2));
+    checked(
+        &mut state,
+        Command::Cluster(ClusterCommand::Recover { generation: 2, lost: [].into() }),
+    );
+    let clone =
+        Command::Snapshot(SnapshotCommand::CloneVolume(clone_of(Source::Volume(volume_id(1)), 2)));
     assert!(refusal_of(&mut state, clone.clone()).contains("since a recovery"));
     let mut plain = state.clone();
     take(&mut plain, 1, 5);

@@ -1,6 +1,5 @@
 //! Leases: each rule by itself, and random sequences against a dumb model.
 
-use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::common::{
@@ -8,9 +7,10 @@ use crate::common::{
     release, seen, volume_id,
 };
 use ballast_block::Epoch;
+use ballast_cluster::leases::{LeaseCommand, LeaseError};
+use ballast_cluster::volumes::{VolumeCommand, VolumeError};
 use ballast_cluster::{
-    AcquireLease, ClusterState, Command, Lease, LeaseMode, Refusal, RefusalCode, Reply, Volume,
-    VolumePhase,
+    AcquireLease, ClusterState, Code, Command, Lease, LeaseMode, Reply, Volume, VolumePhase,
 };
 use proptest::prelude::*;
 
@@ -27,7 +27,7 @@ fn leasable() -> ClusterState {
 }
 
 fn take(state: &mut ClusterState, lease: AcquireLease) -> Reply {
-    state.apply(Command::AcquireLease(lease))
+    state.apply(Command::Lease(LeaseCommand::Acquire(lease)))
 }
 
 fn hosts(volume: &Volume) -> Vec<(&str, u64)> {
@@ -75,7 +75,7 @@ fn a_second_host_is_refused_and_told_what_to_do() {
     let mut state = leasable();
     take(&mut state, acquire(1, "n1", SingleNodePublisher));
     let refusal = refused(take(&mut state, acquire(1, "n2", SingleNodePublisher)));
-    assert_eq!(refusal.code(), RefusalCode::FailedPrecondition);
+    assert_eq!(refusal.code, Code::FailedPrecondition);
     assert_eq!(
         refusal.to_string(),
         "volume \"db\" is leased to host \"n1\" (single-node-publisher): release it there first \
@@ -85,7 +85,7 @@ fn a_second_host_is_refused_and_told_what_to_do() {
     let other = AcquireLease { read_only: true, ..acquire(1, "n1", SingleNodePublisher) };
     for other in [other, forced(acquire(1, "n1", Readers), "for tests")] {
         let refusal = refused(take(&mut state, other));
-        assert_eq!(refusal.code(), RefusalCode::AlreadyExists);
+        assert_eq!(refusal.code, Code::AlreadyExists);
         assert_eq!(
             refusal.to_string(),
             "host \"n1\" has a lease of volume \"db\" already, and a different one \
@@ -105,7 +105,7 @@ fn only_leases_of_the_same_shared_mode_coexist() {
             assert_eq!(hosts(&created(reply)), [("n1", last - 1), ("n2", last)]);
         } else {
             let refusal = refused(reply);
-            assert_matches!(refusal, Refusal::VolumeLeased { .. }, "{first} {second}");
+            assert_eq!(refusal.reason, LeaseError::VOLUME_LEASED, "{first} {second}");
         }
     }
     let mut state = leasable();
@@ -123,8 +123,8 @@ fn force_ends_conflicting_leases_and_needs_a_reason() {
     }
     let reasonless = AcquireLease { force: true, ..acquire(1, "n4", SingleNodeWriter) };
     let refusal = refused(take(&mut state, reasonless));
-    assert_eq!(refusal, Refusal::LeaseReasonInvalid { name: "db".to_owned() });
-    assert_eq!(refusal.code(), RefusalCode::InvalidArgument);
+    assert_eq!(refusal, LeaseError::LeaseReasonInvalid { name: "db".to_owned() }.into());
+    assert_eq!(refusal.code, Code::InvalidArgument);
 
     let beside = created(take(&mut state, forced(acquire(1, "n4", Writers), "not needed")));
     let last = state.revision();
@@ -141,27 +141,27 @@ fn force_ends_conflicting_leases_and_needs_a_reason() {
 fn a_lease_needs_a_valid_host_and_a_ready_volume() {
     let mut state = leasable();
     let refusal = refused(take(&mut state, acquire(1, "a b", Writers)));
-    assert_eq!(refusal.code(), RefusalCode::InvalidArgument, "{refusal}");
+    assert_eq!(refusal.code, Code::InvalidArgument, "{refusal}");
     let refusal = refused(take(&mut state, acquire(7, "n1", Writers)));
-    assert_eq!(refusal.code(), RefusalCode::NotFound, "{refusal}");
-    assert_eq!(refused(state.apply(release(7, "n1", 0))).code(), RefusalCode::NotFound);
+    assert_eq!(refusal.code, Code::NotFound, "{refusal}");
+    assert_eq!(refused(state.apply(release(7, "n1", 0))).code, Code::NotFound);
     state.apply(create("creating", 2, 1));
     let refusal = refused(take(&mut state, acquire(2, "n1", Writers)));
-    assert_eq!(refusal, Refusal::VolumeNotReady { name: "creating".to_owned() });
+    assert_eq!(refusal, VolumeError::VolumeNotReady { name: "creating".to_owned() }.into());
     ready_volume(&mut state, "deleting", 3, 1);
-    state.apply(Command::DeleteVolume { volume: volume_id(3) });
+    state.apply(Command::Volume(VolumeCommand::Delete { volume: volume_id(3) }));
     let refusal = refused(take(&mut state, acquire(3, "n1", Writers)));
-    assert_eq!(refusal, Refusal::VolumeBeingDeleted { name: "deleting".to_owned() });
+    assert_eq!(refusal, VolumeError::VolumeBeingDeleted { name: "deleting".to_owned() }.into());
 }
 
 #[test]
 fn a_leased_volume_is_not_deleted() {
     let mut state = leasable();
     take(&mut state, acquire(1, "n1", SingleNodeWriter));
-    let delete = Command::DeleteVolume { volume: volume_id(1) };
+    let delete = Command::Volume(VolumeCommand::Delete { volume: volume_id(1) });
     let before = state.clone();
     let refusal = refused(state.apply(delete.clone()));
-    assert_eq!(refusal.code(), RefusalCode::FailedPrecondition);
+    assert_eq!(refusal.code, Code::FailedPrecondition);
     assert_eq!(
         refusal.to_string(),
         "volume \"db\" is leased to host \"n1\" (single-node-writer): a volume in use is not \
@@ -181,7 +181,7 @@ fn leases_have_a_limit() {
         created(take(&mut state, acquire(1, &format!("n{host}"), Readers)));
     }
     let refusal = refused(take(&mut state, forced(acquire(1, "m", Readers), "one more")));
-    assert_eq!(refusal.code(), RefusalCode::ResourceExhausted, "{refusal}");
+    assert_eq!(refusal.code, Code::ResourceExhausted, "{refusal}");
     let volume = created(take(&mut state, forced(acquire(1, "m", Writers), "all gone")));
     assert_eq!(hosts(&volume), [("m", state.revision())]);
     assert_eq!(state.check(), Ok(()));
@@ -202,7 +202,7 @@ fn no_epoch_of_a_deleted_volume_is_one_of_its_successor() {
             let released = release(id, host, epoch);
             assert_eq!(created(state.apply(released)).leases, []);
         }
-        state.apply(Command::DeleteVolume { volume: volume_id(id) });
+        state.apply(Command::Volume(VolumeCommand::Delete { volume: volume_id(id) }));
         state = ClusterState::decode(&state.encode()).expect("it is sound");
         ready_volume(&mut state, "db", id + 1, 3);
     }
@@ -229,11 +229,14 @@ fn entries_from_older_versions_get_per_volume_epochs() {
 #[test]
 fn a_request_with_an_outdated_lease_revision_is_refused() {
     let mut state = leasable();
-    let ask = |host| Command::AcquireLease(acquire(1, host, SingleNodeWriter));
-    let by_force = Command::AcquireLease(forced(acquire(1, "n2", SingleNodeWriter), "cut off"));
+    let ask = |host| Command::Lease(LeaseCommand::Acquire(acquire(1, host, SingleNodeWriter)));
+    let by_force = Command::Lease(LeaseCommand::Acquire(forced(
+        acquire(1, "n2", SingleNodeWriter),
+        "cut off",
+    )));
     let moved_on = |seen, now| {
         let name = "db".to_owned();
-        Reply::Refused(Refusal::LeasesMovedOn { name, seen, now })
+        Reply::Refused(LeaseError::LeasesMovedOn { name, seen, now }.into())
     };
     let first = created(state.apply(seen(0, ask("n1"))));
     assert_eq!(created(state.apply(seen(0, ask("n1")))), first, "its own, however late");
@@ -245,7 +248,7 @@ fn a_request_with_an_outdated_lease_revision_is_refused() {
     for late in [seen(0, ask("n1")), seen(1, ask("n1")), seen(0, release(1, "n1", 0))] {
         let reply = state.apply(late);
         let Reply::Refused(refusal) = reply else { panic!("{reply:?}") };
-        assert_eq!(refusal.code(), RefusalCode::Aborted, "{refusal}");
+        assert_eq!(refusal.code, Code::Aborted, "{refusal}");
     }
     assert_eq!(state.apply(seen(1, by_force.clone())), moved_on(1, 2));
     assert_eq!(state, before);
@@ -350,10 +353,14 @@ fn command(ask: &Ask, model: &Model) -> Command {
     match *ask {
         Ask::Acquire { host, mode, read_only, force } => {
             let lease = AcquireLease { read_only, ..acquire(1, &format!("n{host}"), mode) };
-            Command::AcquireLease(if force { forced(lease, "in the way") } else { lease })
+            Command::Lease(LeaseCommand::Acquire(if force {
+                forced(lease, "in the way")
+            } else {
+                lease
+            }))
         }
         Ask::Release { host, grant } => release(1, &format!("n{host}"), model.epoch_of(grant)),
-        Ask::Delete => Command::DeleteVolume { volume: volume_id(1) },
+        Ask::Delete => Command::Volume(VolumeCommand::Delete { volume: volume_id(1) }),
     }
 }
 
@@ -403,8 +410,9 @@ fn the_owner_of_a_lease_is_stored_from_its_level_on() {
     use ballast_cluster::LeaseOwner::{Admin, Nobody, Unknown};
     let mut state = crate::common::snapshots::with_rewrites(3);
     let owners = [Unknown, Nobody, Admin("admin/ops".to_owned())];
-    let ask =
-        |(host, owner)| Command::AcquireLease(AcquireLease { owner, ..acquire(1, host, Readers) });
+    let ask = |(host, owner)| {
+        Command::Lease(LeaseCommand::Acquire(AcquireLease { owner, ..acquire(1, host, Readers) }))
+    };
     let commands = Vec::from_iter(["a", "b", "c"].into_iter().zip(owners.clone()).map(ask));
     assert!(commands.iter().map(|it| state.check_level(it).is_ok()).eq([true, false, false]));
     assert_eq!(Nobody.at(state.level()), Unknown);

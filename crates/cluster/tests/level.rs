@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::common::{booted, booted_with, cluster_of, create, pool_id, refused, register, report};
 use ballast_block::{Level, NodeId, PoolId};
+use ballast_cluster::pools::PoolCommand;
 use ballast_cluster::{
-    ClusterState, Command, InTheWay, NodeBooted, NodeLevel, PoolStart, PoolState, Refusal, Reply,
+    ClusterCommand, ClusterState, Command, InTheWay, LevelError, NodeBooted, NodeLevel, PoolStart,
+    PoolState, Reply,
 };
 
 const NEXT: Level = Level::OLDEST;
@@ -36,9 +38,12 @@ fn raising_the_level_needs_the_latest_start_of_every_pool() {
     let before = starts(&state);
     // Node 2 has restarted, perhaps with the old version.
     assert_eq!(state.apply(booted(2, 2, 77, 1 << 30)), Reply::Done);
-    let raise = |starts| Command::RaiseLevel { to: NEXT, starts };
+    let raise = |starts| Command::Cluster(ClusterCommand::RaiseLevel { to: NEXT, starts });
     let refusal = refused(state.apply(raise(before.clone())));
-    assert_eq!(refusal, Refusal::StartedAnew { node: NodeId(2), pool: pool_id(2), to: NEXT });
+    assert_eq!(
+        refusal,
+        LevelError::NodeRestarted { node: NodeId(2), pool: pool_id(2), to: NEXT }.into()
+    );
     let mut missing = starts(&state);
     missing.remove(&pool_id(3));
     refused(state.apply(raise(missing)));
@@ -57,7 +62,10 @@ fn a_lost_pool_holds_nothing_back() {
     let mut known = starts(&state);
     known.remove(&pool_id(1));
     assert_eq!(state.apply(report(1, PoolState::Lost, 1 << 30, 0)), Reply::Done);
-    assert_eq!(state.apply(Command::RaiseLevel { to: NEXT, starts: known }), Reply::Done);
+    assert_eq!(
+        state.apply(Command::Cluster(ClusterCommand::RaiseLevel { to: NEXT, starts: known })),
+        Reply::Done
+    );
 }
 
 /// What is in the way after `change` to the report of node 2. An unblocked rise must apply.
@@ -71,7 +79,8 @@ fn in_the_way(
     let rise = state.plan_rise(&said, &BTreeSet::from_iter(without.iter().copied().map(NodeId)));
     assert_eq!(rise.to, NEXT);
     if rise.in_the_way.is_empty() {
-        let raise = Command::RaiseLevel { to: rise.to, starts: rise.starts };
+        let raise =
+            Command::Cluster(ClusterCommand::RaiseLevel { to: rise.to, starts: rise.starts });
         assert_eq!(state.clone().apply(raise), Reply::Done);
     }
     rise.in_the_way
@@ -109,12 +118,20 @@ fn a_cluster_that_serves_nothing_yet_waits_for_no_node_without_replicas() {
 fn a_new_pool_below_the_clusters_level_is_refused() {
     let mut state = cluster_of(2);
     assert_eq!(state.apply(register(3)), Reply::Done);
-    assert_eq!(state.apply(Command::RaiseLevel { to: NEXT, starts: starts(&state) }), Reply::Done);
-    let Command::NodeBooted(below) = booted_with(3, 3, 1, 1, 1 << 30) else { unreachable!() };
-    let refusal = refused(state.apply(Command::NodeBooted(below.clone())));
+    assert_eq!(
+        state.apply(Command::Cluster(ClusterCommand::RaiseLevel {
+            to: NEXT,
+            starts: starts(&state)
+        })),
+        Reply::Done
+    );
+    let Command::Pool(PoolCommand::Booted(below)) = booted_with(3, 3, 1, 1, 1 << 30) else {
+        unreachable!()
+    };
+    let refusal = refused(state.apply(Command::Pool(PoolCommand::Booted(below.clone()))));
     assert!(refusal.to_string().contains("install the program"), "{refusal}");
     let risen = NodeBooted { level: NEXT, ..below };
-    assert_eq!(state.apply(Command::NodeBooted(risen)), Reply::Done);
+    assert_eq!(state.apply(Command::Pool(PoolCommand::Booted(risen))), Reply::Done);
 }
 
 /// The first level allows exactly what versions without levels can read.
@@ -122,7 +139,7 @@ fn a_new_pool_below_the_clusters_level_is_refused() {
 fn the_first_level_matches_versions_without_levels() {
     assert_eq!(Level::FIRST.reader_version(), 6);
     let state = cluster_of(1);
-    let raise = Command::RaiseLevel { to: NEXT, starts: BTreeMap::new() };
+    let raise = Command::Cluster(ClusterCommand::RaiseLevel { to: NEXT, starts: BTreeMap::new() });
     assert_eq!(state.check_level(&raise), Ok(()));
     assert_eq!(state.check_level(&booted(1, 2, 2, 1 << 30)), Ok(()));
 }

@@ -7,9 +7,13 @@ use crate::common::{
     register, report,
 };
 use ballast_block::{ClusterId, NodeId, ReplicaId};
+use ballast_cluster::nodes::NodeError;
+use ballast_cluster::pools::{PoolCommand, PoolError};
+use ballast_cluster::replicas::{ReplicaCommand, ReplicaError};
+use ballast_cluster::volumes::VolumeCommand;
 use ballast_cluster::{
-    ClusterState, Command, NodeBooted, NodeProblem, NodeState, PoolSpace, PoolState, Refusal,
-    RefusalCode, ReplicaState, Reply,
+    ClusterState, Code, Command, NodeBooted, NodeProblem, NodeState, PoolSpace, PoolState,
+    ReplicaState, Reply,
 };
 
 #[test]
@@ -27,10 +31,10 @@ fn a_node_is_registered_once_and_may_move() {
 
     moved.name = "other".to_owned();
     let refusal = refused(state.apply(Command::RegisterNode(moved.clone())));
-    assert_matches!(refusal, Refusal::NodeDiffers { .. });
+    assert_eq!(refusal.reason, NodeError::NODE_DIFFERS);
     (moved.node, moved.name) = (NodeId(2), "n1".to_owned());
     let refusal = refused(state.apply(Command::RegisterNode(moved)));
-    assert_eq!(refusal.code(), RefusalCode::AlreadyExists);
+    assert_eq!(refusal.code, Code::AlreadyExists);
     assert_eq!(refusal.to_string(), "node name \"n1\" belongs to node 1: give node 2 another name");
 }
 
@@ -41,10 +45,12 @@ fn bad_registrations_are_refused() {
     let mut problem = |change: &dyn Fn(&mut ballast_cluster::RegisterNode)| {
         let mut bad = good.clone();
         change(&mut bad);
-        match refused(state.apply(Command::RegisterNode(bad))) {
-            Refusal::NodeInvalid { problem, .. } => problem,
-            other => panic!("{other}"),
-        }
+        let (node, error) = (bad.node, refused(state.apply(Command::RegisterNode(bad))));
+        let all =
+            [NodeProblem::IdZero, NodeProblem::Name, NodeProblem::PeerAddress, NodeProblem::Labels];
+        let is_meant =
+            |&problem: &NodeProblem| error == NodeError::NodeInvalid { node, problem }.into();
+        all.into_iter().find(is_meant).unwrap_or_else(|| panic!("{error}"))
     };
     assert_eq!(problem(&|it| it.node = NodeId(0)), NodeProblem::IdZero);
     assert_eq!(problem(&|it| it.name = "a/b".to_owned()), NodeProblem::Name);
@@ -61,7 +67,7 @@ fn bad_registrations_are_refused() {
         assert_eq!(state.apply(register(node)), Reply::Done);
     }
     let refusal = refused(state.apply(register(6)));
-    assert_eq!(refusal.code(), RefusalCode::ResourceExhausted);
+    assert_eq!(refusal.code, Code::ResourceExhausted);
 }
 
 #[test]
@@ -73,9 +79,9 @@ fn a_newer_start_is_accepted_and_heals_a_failed_pool() {
     let pool = state.pool(pool_id(1)).unwrap();
     assert_eq!((pool.boot_counter, pool.incarnation, pool.state), (2, 77, PoolState::Ok));
     let unregistered = refused(state.apply(booted(2, 1, 1, 0)));
-    assert_eq!(unregistered, Refusal::UnknownNode { node: NodeId(2) });
+    assert_eq!(unregistered, NodeError::UnknownNode { node: NodeId(2) }.into());
     let zero = refused(state.apply(booted(1, 0, 1, 0)));
-    assert_eq!(zero.code(), RefusalCode::InvalidArgument);
+    assert_eq!(zero.code, Code::InvalidArgument);
 }
 
 #[test]
@@ -99,16 +105,16 @@ fn a_counter_that_is_not_newer_loses_the_pool_and_its_replicas() {
             lost: vec![ReplicaId(1001)],
         };
         assert_eq!(alive(&mut state, booted(2, counter, incarnation, 1 << 30)), rolled_back);
-        let states: Vec<_> = state.replicas_of(volume.group_id).map(|it| it.state).collect();
+        let states: Vec<_> = state.replicas_of(volume.part.group_id).map(|it| it.state).collect();
         assert_eq!(states, [ReplicaState::Ready, ReplicaState::Lost, ReplicaState::Ready]);
         assert_eq!(state.pool(pool_id(2)).unwrap().state, PoolState::Lost);
 
         // Nothing revives the pool: not a newer start, a pool report, or a replica reported ready.
-        let lost = Refusal::PoolLost { pool: pool_id(2) };
+        let lost = PoolError::PoolLost { pool: pool_id(2) }.into();
         assert_eq!(refused(state.apply(booted(2, 9, 99, 1 << 30))), lost);
         assert_eq!(refused(state.apply(report(2, PoolState::Ok, 100, 0))), lost);
-        let ready = Command::ReplicaReady { replica: ReplicaId(1001) };
-        let lost = Refusal::ReplicaLost { replica: ReplicaId(1001) };
+        let ready = Command::Replica(ReplicaCommand::Ready { replica: ReplicaId(1001) });
+        let lost = ReplicaError::ReplicaLost { replica: ReplicaId(1001) }.into();
         assert_eq!(refused(state.apply(ready)), lost);
     }
 }
@@ -124,21 +130,23 @@ fn a_report_that_arrives_late_loses_no_pool() {
     // Echoing the reply proves nothing once the cluster knows a still later start.
     assert_eq!(state, before);
     assert_eq!(state.apply(booted(2, 4, 79, 1 << 30)), Reply::Done);
-    let Command::NodeBooted(late) = late else { unreachable!() };
-    let repeated = Command::NodeBooted(NodeBooted { told: Some(known), ..late });
+    let Command::Pool(PoolCommand::Booted(late)) = late else { unreachable!() };
+    let repeated = Command::Pool(PoolCommand::Booted(NodeBooted { told: Some(known), ..late }));
     assert_matches!(state.apply(repeated), Reply::PoolOlder { known } if known.boot_counter == 4);
     assert_eq!(state.pool(pool_id(2)).unwrap().state, PoolState::Ok);
 }
 
 /// A start as this version reports it.
 fn marked(node: u32, pool: u8, boot: u64, settled: (u64, u64), offered: u64) -> Command {
-    let Command::NodeBooted(mut it) = booted_with(node, pool, boot, boot * 100, 1 << 30) else {
+    let Command::Pool(PoolCommand::Booted(mut it)) =
+        booted_with(node, pool, boot, boot * 100, 1 << 30)
+    else {
         unreachable!()
     };
     (it.settled, it.settled_boot) = settled;
     it.offered = offered;
     it.member = Some(ReplicaId(u64::from(node)));
-    Command::NodeBooted(it)
+    Command::Pool(PoolCommand::Booted(it))
 }
 
 #[test]
@@ -165,7 +173,7 @@ fn an_older_copy_is_refused_however_often_it_starts() {
     assert_matches!(reply, Reply::PoolRolledBack { .. });
     // A cluster group that was itself rolled back does not declare its pools lost.
     let refusal = refused(known().apply(marked(1, 1, 9, (15, 7), 19)));
-    assert_matches!(refusal, Refusal::PoolAhead { .. });
+    assert_eq!(refusal.reason, PoolError::POOL_AHEAD);
     assert_eq!(ClusterState::decode(&known().encode()), Ok(known()));
 }
 
@@ -178,46 +186,50 @@ fn a_fresh_pool_takes_the_place_of_a_lost_one() {
         let name = format!("single-{}", state.volumes().count());
         let id = 10 + state.volumes().count() as u8;
         let volume = ready_volume(&mut state, &name, id, 1);
-        let replica = *state.replica(volume.replicas[0]).unwrap();
+        let replica = *state.replica(volume.part.replicas[0]).unwrap();
         if replica.node == NodeId(2) {
             break replica;
         }
     };
     let fresh = |member: u64| {
-        let Command::NodeBooted(mut it) = booted_with(2, 22, 1, 5, 1 << 30) else { unreachable!() };
+        let Command::Pool(PoolCommand::Booted(mut it)) = booted_with(2, 22, 1, 5, 1 << 30) else {
+            unreachable!()
+        };
         (it.offered, it.member) = (9, Some(ReplicaId(member)));
-        Command::NodeBooted(it)
+        Command::Pool(PoolCommand::Booted(it))
     };
     // No other pool is accepted until an administrator asks for a replacement.
-    assert_matches!(refused(state.apply(fresh(2))), Refusal::PoolNotExpected { .. });
-    let replace = |guarded| Command::ReplacePool { node: NodeId(2), pool: pool_id(2), guarded };
+    assert_eq!(refused(state.apply(fresh(2))).reason, PoolError::POOL_NOT_EXPECTED);
+    let replace = |guarded| {
+        Command::Pool(PoolCommand::Replace { node: NodeId(2), pool: pool_id(2), guarded })
+    };
     let refusal = refused(state.apply(replace(true)));
     let name = state.volume_of_group(single.group_id).unwrap().name.clone();
     let pool = pool_id(2);
-    assert_eq!(refusal, Refusal::PoolHoldsMajority { pool, name, left: 0, replicas: 1 });
+    assert_eq!(refusal, PoolError::PoolHoldsMajority { pool, name, left: 0, replicas: 1 }.into());
     let replace = replace(false);
     let Reply::Replacing { member } = state.apply(replace.clone()) else { panic!() };
     assert_eq!(state.apply(replace.clone()), Reply::Replacing { member });
     assert_eq!(state.pool(pool_id(2)).unwrap().state, PoolState::Lost);
-    assert_matches!(refused(state.apply(fresh(2))), Refusal::PoolNotExpected { .. });
+    assert_eq!(refused(state.apply(fresh(2))).reason, PoolError::POOL_NOT_EXPECTED);
     assert_eq!(state.apply(fresh(member.0)), Reply::Done);
     assert_eq!(state.node(NodeId(2)).unwrap().cluster_member(), member);
-    let replicas: Vec<_> = state.replicas_of(many.group_id).copied().collect();
+    let replicas: Vec<_> = state.replicas_of(many.part.group_id).copied().collect();
     let [.., last] = replicas.as_slice() else { panic!() };
     assert!(last.id > member && last.pool == pool_id(22) && last.node == NodeId(2));
     assert_eq!(last.state, ReplicaState::Creating);
-    assert!(state.replica(many.replicas[1]).is_none(), "the old id is gone for good");
+    assert!(state.replica(many.part.replicas[1]).is_none(), "the old id is gone for good");
     // A volume's only replica has no copy to be rebuilt from.
     assert_eq!(state.replica(single.id).unwrap().state, ReplicaState::Lost);
     assert_eq!(state.apply(replace), Reply::Done);
     assert_eq!(ClusterState::decode(&state.encode()), Ok(state.clone()));
     // A damaged replica on a good pool gets a new id too, while the others are a majority.
-    state.apply(Command::ReplicaReady { replica: last.id });
-    let damaged = Command::ReplaceReplica { replica: many.replicas[0] };
+    state.apply(Command::Replica(ReplicaCommand::Ready { replica: last.id }));
+    let damaged = Command::Replica(ReplicaCommand::Replace { replica: many.part.replicas[0] });
     assert_eq!(state.apply(damaged.clone()), Reply::Done);
     assert_eq!(state.apply(damaged), Reply::Done);
-    let second = Command::ReplaceReplica { replica: many.replicas[2] };
-    assert_matches!(refused(state.apply(second)), Refusal::ReplicaNotReplaceable { .. });
+    let second = Command::Replica(ReplicaCommand::Replace { replica: many.part.replicas[2] });
+    assert_eq!(refused(state.apply(second)).reason, ReplicaError::REPLICA_NOT_REPLACEABLE);
     state.check().unwrap();
 }
 
@@ -226,7 +238,7 @@ fn a_pool_that_a_majority_needs_is_abandoned_only_by_force() {
     let mut state = cluster_of(3);
     let replace = |node: u32, guarded| {
         let pool = pool_id(node as u8);
-        Command::ReplacePool { node: NodeId(node), pool, guarded }
+        Command::Pool(PoolCommand::Replace { node: NodeId(node), pool, guarded })
     };
     assert_matches!(state.clone().apply(replace(1, true)), Reply::Replacing { .. });
     ready_volume(&mut state, "db", 1, 3);
@@ -234,24 +246,27 @@ fn a_pool_that_a_majority_needs_is_abandoned_only_by_force() {
     assert_matches!(state.apply(replace(1, true)), Reply::Replacing { .. }, "asked again");
     let refusal = refused(state.apply(replace(2, true)));
     let (pool, name) = (pool_id(2), "db".to_owned());
-    assert_eq!(refusal, Refusal::PoolHoldsMajority { pool, name, left: 1, replicas: 3 });
-    assert_eq!(refusal.code(), RefusalCode::FailedPrecondition);
+    assert_eq!(refusal, PoolError::PoolHoldsMajority { pool, name, left: 1, replicas: 3 }.into());
+    assert_eq!(refusal.code, Code::FailedPrecondition);
     assert_matches!(state.clone().apply(replace(2, false)), Reply::Replacing { .. });
 
     let mut state = cluster_of(3);
     state.apply(replace(1, true));
     let refusal = refused(state.apply(replace(2, true)));
-    assert_eq!(refusal, Refusal::PoolHoldsClusterMajority { pool: pool_id(2), left: 1, nodes: 3 });
+    assert_eq!(
+        refusal,
+        PoolError::PoolHoldsClusterMajority { pool: pool_id(2), left: 1, nodes: 3 }.into()
+    );
     assert_matches!(state.apply(replace(2, false)), Reply::Replacing { .. });
 }
 
 #[test]
 fn a_pool_stays_on_its_node() {
     let mut state = cluster_of(2);
-    let Command::NodeBooted(mut moved) = booted(1, 5, 5, 0) else { unreachable!() };
+    let Command::Pool(PoolCommand::Booted(mut moved)) = booted(1, 5, 5, 0) else { unreachable!() };
     moved.node = NodeId(2);
-    let refusal = refused(state.apply(Command::NodeBooted(moved)));
-    assert_matches!(refusal, Refusal::PoolOnOtherNode { .. });
+    let refusal = refused(state.apply(Command::Pool(PoolCommand::Booted(moved))));
+    assert_eq!(refusal.reason, PoolError::POOL_ON_OTHER_NODE);
     assert_eq!(state.pool(pool_id(1)).unwrap().boot_counter, 1);
 }
 
@@ -259,9 +274,9 @@ fn a_pool_stays_on_its_node() {
 fn a_pool_declared_lost_confirms_what_was_to_be_removed_there() {
     let mut state = cluster_of(3);
     let volume = created(state.apply(create("a", 1, 3)));
-    state.apply(Command::DeleteVolume { volume: volume.id });
+    state.apply(Command::Volume(VolumeCommand::Delete { volume: volume.id }));
     for replica in [1000, 1002] {
-        let removed = Command::ReplicaRemoved { replica: ReplicaId(replica) };
+        let removed = Command::Replica(ReplicaCommand::Removed { replica: ReplicaId(replica) });
         assert_eq!(state.apply(removed), Reply::Done);
     }
     assert!(state.volume(volume.id).is_some(), "one pool has not confirmed");
@@ -284,23 +299,25 @@ fn only_a_real_change_of_space_is_worth_a_report() {
     assert!(nearly_full.worth_reporting(&PoolSpace { capacity_bytes: 6400, used_bytes: 6400 }));
 }
 
-/// The table is in `crates/cluster/src/boots.rs`.
+/// The table is in `crates/cluster/src/commands/pools/boots.rs`.
 #[test]
 fn each_row_of_the_table_of_starts_gives_its_answer() {
     let start = |boot_counter, settled_boot| {
-        let Command::NodeBooted(it) = booted(1, boot_counter, 70, 1 << 30) else { unreachable!() };
-        Command::NodeBooted(NodeBooted { settled_boot, offered: 9, ..it })
+        let Command::Pool(PoolCommand::Booted(it)) = booted(1, boot_counter, 70, 1 << 30) else {
+            unreachable!()
+        };
+        Command::Pool(PoolCommand::Booted(NodeBooted { settled_boot, offered: 9, ..it }))
     };
     let mut state = cluster_of(3);
     let before = state.revision();
     assert_eq!((state.apply(start(5, 0)), state.revision()), (Reply::Done, before + 1), "B6");
     assert_eq!(state.apply(start(5, 0)), Reply::Done, "B4");
-    assert_matches!(refused(state.apply(start(7, 6))), Refusal::PoolAhead { .. }, "B5");
+    assert_eq!(refused(state.apply(start(7, 6))).reason, PoolError::POOL_AHEAD, "B5");
     assert_matches!(state.apply(start(4, 0)), Reply::PoolOlder { .. }, "B1");
     assert_eq!(state.revision(), before + 1, "B4, B5 and B1 change nothing");
     assert_matches!(alive(&mut state, start(4, 0)), Reply::PoolRolledBack { .. }, "B2");
     assert_matches!(state.apply(start(4, 0)), Reply::PoolRolledBack { .. }, "B2 before B3");
     for report in [start(5, 0), start(6, 0), start(7, 6)] {
-        assert_matches!(refused(state.apply(report)), Refusal::PoolLost { .. }, "B3");
+        assert_eq!(refused(state.apply(report)).reason, PoolError::POOL_LOST, "B3");
     }
 }

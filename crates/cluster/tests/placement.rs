@@ -9,9 +9,8 @@ use crate::common::{
     report,
 };
 use ballast_block::{ClusterId, NodeId, PoolId, ShardId};
-use ballast_cluster::{
-    ClusterState, Command, Pool, PoolState, Refusal, RefusalCode, ReplicaState, Reply,
-};
+use ballast_cluster::volumes::{PlacementError, VolumeCommand};
+use ballast_cluster::{ClusterState, Code, Command, Pool, PoolState, ReplicaState, Reply};
 use proptest::prelude::*;
 
 /// Free space to four binary digits.
@@ -62,8 +61,8 @@ fn expected(state: &ClusterState, wanted: usize) -> Option<(ShardId, Vec<PoolId>
 
 fn chosen(state: &ClusterState, reply: &Reply) -> Option<(ShardId, Vec<PoolId>)> {
     let Reply::Volume(volume) = reply else { return None };
-    let pools = state.replicas_of(volume.group_id).map(|replica| replica.pool);
-    Some((volume.shard, pools.collect()))
+    let pools = state.replicas_of(volume.part.group_id).map(|replica| replica.pool);
+    Some((volume.part.shard, pools.collect()))
 }
 
 /// Pools by number: on which node and shard, how large, how much used, and whether it works.
@@ -122,7 +121,7 @@ proptest! {
 fn preferred_nodes_come_first_and_are_no_reason_to_fail() {
     let nodes = |state: &ClusterState, reply: Reply| -> Vec<u32> {
         let volume = created(reply);
-        state.replicas_of(volume.group_id).map(|replica| replica.node.0).collect()
+        state.replicas_of(volume.part.group_id).map(|replica| replica.node.0).collect()
     };
     let mut state = cluster_of_shards(4, 1);
     let reply = state.apply(preferring(&[3], create("a", 1, 1)));
@@ -147,10 +146,10 @@ fn absent_nodes_are_taken_last_even_if_preferred() {
     let mut state = cluster_of_shards(3, 1);
     let mut nodes = |id: u8, replicas: u32, absent: &[u32]| -> Vec<u32> {
         let asked = preferring(&[2], create(&format!("v{id}"), id, replicas));
-        let Command::CreateVolume(mut asked) = asked else { unreachable!() };
+        let Command::Volume(VolumeCommand::Create(mut asked)) = asked else { unreachable!() };
         asked.absent = absent.iter().copied().map(NodeId).collect();
-        let volume = created(state.apply(Command::CreateVolume(asked)));
-        state.replicas_of(volume.group_id).map(|replica| replica.node.0).collect()
+        let volume = created(state.apply(Command::Volume(VolumeCommand::Create(asked))));
+        state.replicas_of(volume.part.group_id).map(|replica| replica.node.0).collect()
     };
     assert_eq!(nodes(1, 1, &[]), [2]);
     for id in 2..8 {
@@ -168,27 +167,28 @@ fn preferred_nodes_choose_the_shard() {
         state.apply(report(pool, PoolState::Ok, 1 << 31, 0));
     }
     state.apply(report(30, PoolState::Failed, 1 << 30, 0));
-    assert_eq!(created(state.apply(create("a", 1, 1))).shard, ShardId(0));
+    assert_eq!(created(state.apply(create("a", 1, 1))).part.shard, ShardId(0));
     let volume = created(state.apply(preferring(&[3, 1], create("b", 2, 1))));
-    assert_eq!(volume.shard, ShardId(1), "the first one counts more than the second");
-    let nodes: Vec<u32> = state.replicas_of(volume.group_id).map(|it| it.node.0).collect();
+    assert_eq!(volume.part.shard, ShardId(1), "the first one counts more than the second");
+    let nodes: Vec<u32> = state.replicas_of(volume.part.group_id).map(|it| it.node.0).collect();
     assert_eq!(nodes, [3]);
 }
 
 #[test]
 fn volumes_go_around_the_shards() {
     let mut state = cluster_of_shards(3, 3);
-    let shards: Vec<u32> =
-        (1..7).map(|id| created(state.apply(create(&format!("v-{id}"), id, 3))).shard.0).collect();
+    let shards: Vec<u32> = (1..7)
+        .map(|id| created(state.apply(create(&format!("v-{id}"), id, 3))).part.shard.0)
+        .collect();
     assert_eq!(shards, [0, 1, 2, 0, 1, 2]);
     for pool in [10, 20, 30] {
         state.apply(report(pool, PoolState::Ok, 1 << 31, 0));
     }
-    assert_eq!(created(state.apply(create("v-7", 7, 3))).shard, ShardId(0), "more space");
+    assert_eq!(created(state.apply(create("v-7", 7, 3))).part.shard, ShardId(0), "more space");
     // The worst pool of the three counts.
     state.apply(report(30, PoolState::Ok, 1 << 29, 0));
-    assert_eq!(created(state.apply(create("v-8", 8, 3))).shard, ShardId(1));
-    assert_eq!(created(state.apply(create("v-9", 9, 1))).shard, ShardId(0), "the best one's");
+    assert_eq!(created(state.apply(create("v-8", 8, 3))).part.shard, ShardId(1));
+    assert_eq!(created(state.apply(create("v-9", 9, 1))).part.shard, ShardId(0), "the best one's");
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn pools_of_different_shards_do_not_add_up() {
     state.apply(report(10, PoolState::Failed, 1 << 30, 0));
     state.apply(report(31, PoolState::Failed, 1 << 30, 0));
     let refusal = refused(state.apply(create("a", 1, 3)));
-    assert_eq!(refusal.code(), RefusalCode::FailedPrecondition);
+    assert_eq!(refusal.code, Code::FailedPrecondition);
     assert_eq!(
         refusal.to_string(),
         "volume \"a\" wants 3 replicas, all on pools of one shard number, and none has that many \
@@ -206,8 +206,8 @@ fn pools_of_different_shards_do_not_add_up() {
     );
     state.apply(report(10, PoolState::Ok, 1 << 30, 1 << 30));
     let refusal = refused(state.apply(create("a", 1, 3)));
-    assert_eq!(refusal.code(), RefusalCode::ResourceExhausted);
-    assert_matches!(refusal, Refusal::NoSpaceOnOneShard { .. });
+    assert_eq!(refusal.code, Code::ResourceExhausted);
+    assert_eq!(refusal.reason, PlacementError::NO_SPACE_ON_ONE_SHARD);
     assert!(refusal.to_string().contains("(shard-0: 2, shard-1: 2)"), "{refusal}");
 
     // With too few pools overall, the refusal does not mention shards.
@@ -215,11 +215,13 @@ fn pools_of_different_shards_do_not_add_up() {
         state.apply(report(pool, PoolState::Ok, 1 << 30, 1 << 30));
     }
     let refusal = refused(state.apply(create("a", 1, 3)));
-    assert_matches!(refusal, Refusal::NoSpace { usable: 2, .. });
+    assert!(refusal.is(PlacementError::NO_SPACE), "{refusal}");
+    assert!(refusal.message.contains("only 2 nodes have"), "{refusal}");
     for pool in [10, 11] {
         state.apply(report(pool, PoolState::Failed, 1 << 30, 0));
     }
     let refusal = refused(state.apply(create("a", 1, 3)));
-    assert_matches!(refusal, Refusal::TooFewUsableNodes { usable: 2, .. });
-    assert_eq!(created(state.apply(create("a", 1, 1))).shard, ShardId(0));
+    assert!(refusal.is(PlacementError::TOO_FEW_USABLE_NODES), "{refusal}");
+    assert!(refusal.message.contains("only 2 nodes have"), "{refusal}");
+    assert_eq!(created(state.apply(create("a", 1, 1))).part.shard, ShardId(0));
 }

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ballast_block::DiskClass::{Hdd, Ssd};
-use ballast_block::{Level, NodeId, NodeShard, ShardId};
-use ballast_cluster::attributes::Modification;
-use ballast_cluster::changes::{Cause, Motive, Step};
-use ballast_cluster::disks::DiskChange;
+use ballast_block::{Level, NodeId, NodeShard, ShardId, VolumeId};
 use ballast_cluster::health::{NodeReportV1, Observation, ReplicaReportV1, Role, WatchV1};
+use ballast_cluster::nodes::RosterCommand;
 use ballast_cluster::planner::{Hold, Move, Patience, Turn, plan};
-use ballast_cluster::roster::RosterCommand;
+use ballast_cluster::pools::{DiskChange, PoolCommand};
+use ballast_cluster::replicas::{Cause, Motive, ReplicaCommand, Step};
 use ballast_cluster::trash::TrashCommand;
+use ballast_cluster::volumes::Modification;
 use ballast_cluster::{ClusterState, Command, NodeBooted, PoolState, Replica, Reply};
 use proptest::prelude::*;
 
@@ -34,6 +34,7 @@ struct Model {
     /// What each volume holds, in MiB.
     sizes: Vec<u64>,
     watch: WatchV1,
+    rested: BTreeMap<VolumeId, u64>,
 }
 
 impl Model {
@@ -44,8 +45,10 @@ impl Model {
         rise(&mut state, Level(6));
         label(&mut state, labels);
         for node in 4..=count {
-            let Command::NodeBooted(it) = booted(node, 1, 1, 1 << 30) else { unreachable!() };
-            state.apply(Command::NodeBooted(NodeBooted { level: Level(6), ..it }));
+            let Command::Pool(PoolCommand::Booted(it)) = booted(node, 1, 1, 1 << 30) else {
+                unreachable!()
+            };
+            state.apply(Command::Pool(PoolCommand::Booted(NodeBooted { level: Level(6), ..it })));
         }
         (4..=count).for_each(|node| _ = state.apply(cordon(node, true)));
         (1..=sizes.len() as u8)
@@ -54,6 +57,7 @@ impl Model {
         Self {
             state,
             sizes: sizes.into(),
+            rested: BTreeMap::new(),
             watch: WatchV1 { settled_seconds: 3600, ..Default::default() },
         }
     }
@@ -94,6 +98,7 @@ impl Model {
         });
         let mut seen = Observation::new(NodeId(1), 0, self.state.clone());
         seen.add(reports.collect());
+        seen.rested = self.rested.clone();
         plan(&seen, Patience::default())
     }
 
@@ -117,8 +122,8 @@ impl Model {
                 };
                 open(&mut self.state, command.clone());
                 switch(&mut self.state, id);
-                let replica = volume(&self.state, id).changes.dropped[0];
-                self.state.apply(Command::ReplicaRemoved { replica });
+                let replica = volume(&self.state, id).part.changes.dropped[0];
+                self.state.apply(Command::Replica(ReplicaCommand::Removed { replica }));
                 done.push(one);
             }
             assert!(done.len() <= 9 * self.sizes.len(), "the moves don't end");
@@ -218,8 +223,8 @@ fn replicas_are_spread_over_zones_and_then_racks_unless_a_user_has_placed_them()
     for (from, into) in [(3, 1), (5, 2)] {
         begin(&mut model.state, 1, to(from, into));
         switch(&mut model.state, 1);
-        let replica = volume(&model.state, 1).changes.dropped[0];
-        model.state.apply(Command::ReplicaRemoved { replica });
+        let replica = volume(&model.state, 1).part.changes.dropped[0];
+        model.state.apply(Command::Replica(ReplicaCommand::Removed { replica }));
     }
     model.settle();
     assert_eq!(nodes(&model.state, 1), [1, 2, 5].into());
@@ -262,9 +267,9 @@ fn a_retired_or_failing_pool_is_drained_until_it_is_kept() {
         change(&mut model.state, 6, DiskChange::Retired(false));
         open(&mut model.state, command);
         assert_eq!(model.turn(), Turn::Runs);
-        let new = volume(&model.state, 1).joining()[0];
+        let new = volume(&model.state, 1).part.joining()[0];
         assert_eq!(
-            ballast_cluster::changes::replaces_failing_disk(&model.state, new),
+            ballast_cluster::replicas::replaces_failing_disk(&model.state, new),
             mark == FAILING
         );
         change(&mut model.state, 3, DiskChange::Retired(false));
@@ -341,7 +346,7 @@ fn a_new_disk_takes_its_share_from_the_other_disk_of_its_node() {
 #[test]
 fn a_sleeping_leader_does_not_count_once_a_voter_has_a_later_term() {
     let model = Model::new("a a a", &[1]);
-    let group_id = volume(&model.state, 1).group_id;
+    let group_id = volume(&model.state, 1).part.group_id;
     for (terms, leads) in [([4, 4, 4], true), ([4, 4, 5], false)] {
         let reports = model.state.replicas_of(group_id).zip(terms).map(|(it, term)| {
             let replicas = vec![ReplicaReportV1 { term, asleep: true, ..model.report(it) }];
@@ -403,6 +408,48 @@ fn a_volume_that_is_being_verified_holds_no_other_move_up() {
     let mut model = Model::new("a a a b", &[1, 1]);
     modify(&mut model.state, 1, Modification { replicas: Some(1), ..Default::default() });
     assert_eq!(Vec::from_iter(model.settle().iter().map(|it| it.motive)), [Motive::Spread]);
+}
+
+/// A volume whose goal of one replica is being verified.
+fn verifying() -> Model {
+    let mut model = Model::new("a a a a", &[1]);
+    rise(&mut model.state, Level(7));
+    modify(&mut model.state, 1, Modification { replicas: Some(1), ..Default::default() });
+    let Turn::Due(command) = model.turn() else { panic!("{:?}", model.plan()) };
+    open(&mut model.state, command);
+    assert_eq!(model.turn(), Turn::Verifying);
+    assert!(!model.turn().is_near());
+    model
+}
+
+#[test]
+fn a_goal_rests_after_each_failed_verification() {
+    let mut model = verifying();
+    for _ in 0..2 {
+        let failure = Step::NotVerified("n3 is down".to_owned());
+        model.state.apply(volume(&model.state, 1).change_command(failure));
+        assert_matches!(model.turn(), Turn::Held(Hold::NotVerified(why)) if why.contains("n3 is"));
+        let failed = volume(&model.state, 1);
+        model.rested.insert(failed.id, failed.part.changes.revision);
+        let Turn::Due(command) = model.turn() else { panic!("{:?}", model.plan()) };
+        open(&mut model.state, command);
+    }
+}
+
+#[test]
+fn a_verification_gives_way_to_a_repair_a_new_goal_and_a_pause() {
+    let is_cancelled = |model: &Model, cause| {
+        model.turn() == Turn::Due(volume(&model.state, 1).change_command(Step::Cancel(cause)))
+    };
+    let mut model = verifying();
+    model.watch.silent_seconds.insert(3, 1800);
+    assert!(is_cancelled(&model, Cause::Repair));
+    let mut model = verifying();
+    modify(&mut model.state, 1, Modification { replicas: Some(3), ..Default::default() });
+    assert!(is_cancelled(&model, Cause::NotNeeded));
+    let mut model = verifying();
+    model.state.apply(Command::Roster(RosterCommand::PausePlanner(true)));
+    assert!(is_cancelled(&model, Cause::NotNeeded));
 }
 
 #[test]

@@ -7,6 +7,10 @@ use crate::common::{
     release, report, volume_id,
 };
 use ballast_block::{ClusterId, GroupId, NodeId, ReplicaId};
+use ballast_cluster::leases::LeaseCommand;
+use ballast_cluster::pools::PoolCommand;
+use ballast_cluster::replicas::ReplicaCommand;
+use ballast_cluster::volumes::VolumeCommand;
 use ballast_cluster::{ClusterState, Command, LeaseMode, PoolState, ReplicaState, Reply};
 use proptest::prelude::*;
 
@@ -42,9 +46,9 @@ fn command() -> impl Strategy<Value = Command> {
         // Avoid shard 0, which may have several pools if they have no cluster group member.
         1 => (1..6_u32, prop::sample::select(vec![8, 10, 11, 13, 14]), any::<bool>())
             .prop_map(|(node, pool, guarded)| {
-                Command::ReplacePool { node: NodeId(node), pool: pool_id(pool), guarded }
+                Command::Pool(PoolCommand::Replace { node: NodeId(node), pool: pool_id(pool), guarded })
             }),
-        1 => replica.clone().prop_map(|replica| Command::ReplaceReplica { replica }),
+        1 => replica.clone().prop_map(|replica| Command::Replica(ReplicaCommand::Replace { replica })),
         2 => (1..16_u8, pool_state, 0..4_u64, 0..4_u64).prop_map(|(pool, state, capacity, used)| {
             report(pool, state, capacity << 30, used << 30)
         }),
@@ -53,23 +57,23 @@ fn command() -> impl Strategy<Value = Command> {
                 let create = create_sized(&name, id, replicas, size * MIB);
                 if id % 3 == 0 { preferring(&[u32::from(id), 2], create) } else { create }
             }),
-        6 => replica.clone().prop_map(|replica| Command::ReplicaReady { replica }),
-        3 => (1..16_u64).prop_map(|group_id| Command::GroupFormed { group_id: GroupId(group_id) }),
-        2 => (1..12_u8, 0..5_u64).prop_map(|(id, size)| Command::ResizeVolume {
+        6 => replica.clone().prop_map(|replica| Command::Replica(ReplicaCommand::Ready { replica })),
+        3 => (1..16_u64).prop_map(|group_id| Command::Replica(ReplicaCommand::GroupFormed { group_id: GroupId(group_id) })),
+        2 => (1..12_u8, 0..5_u64).prop_map(|(id, size)| Command::Volume(VolumeCommand::Resize {
             volume: volume_id(id),
             size_bytes: size * MIB,
-        }),
-        3 => (1..12_u8).prop_map(|id| Command::DeleteVolume { volume: volume_id(id) }),
-        6 => replica.prop_map(|replica| Command::ReplicaRemoved { replica }),
+        })),
+        3 => (1..12_u8).prop_map(|id| Command::Volume(VolumeCommand::Delete { volume: volume_id(id) })),
+        6 => replica.prop_map(|replica| Command::Replica(ReplicaCommand::Removed { replica })),
         4 => (1..12_u8, "[a-c]", 0..5_usize, any::<bool>()).prop_map(|(id, host, mode, force)| {
             let lease = acquire(id, &host, MODES[mode]);
-            Command::AcquireLease(if force { forced(lease, "in the way") } else { lease })
+            Command::Lease(LeaseCommand::Acquire(if force { forced(lease, "in the way") } else { lease }))
         }),
         3 => (1..12_u8, "[a-c]", 0..3_u64)
             .prop_map(|(id, host, epoch)| release(id, &host, epoch)),
         2 => (1..16_u64, prop::collection::btree_set((998..1030_u64).prop_map(ReplicaId), 1..16))
             .prop_map(|(group_id, members)| {
-                Command::ReplicasLeft { group_id: GroupId(group_id), members }
+                Command::Replica(ReplicaCommand::Left { group_id: GroupId(group_id), members })
             }),
     ]
 }
@@ -89,20 +93,21 @@ impl History {
         let present: BTreeSet<ReplicaId> = state.replicas().map(|it| it.id).collect();
         self.gone.extend(self.replicas.keys().filter(|id| !present.contains(id)));
         for volume in state.volumes() {
-            let first = *self.volume_groups.entry(volume.group_id).or_insert(volume.id);
-            assert_eq!(first, volume.id, "{} was used twice", volume.group_id);
-            let nodes: BTreeSet<_> = state.replicas_of(volume.group_id).map(|it| it.node).collect();
-            assert_eq!(nodes.len(), volume.replicas.len(), "replicas share a node");
-            let (has, wanted) = (volume.replicas.len(), volume.replica_count as usize);
+            let first = *self.volume_groups.entry(volume.part.group_id).or_insert(volume.id);
+            assert_eq!(first, volume.id, "{} was used twice", volume.part.group_id);
+            let nodes: BTreeSet<_> =
+                state.replicas_of(volume.part.group_id).map(|it| it.node).collect();
+            assert_eq!(nodes.len(), volume.part.replicas.len(), "replicas share a node");
+            let (has, wanted) = (volume.part.replicas.len(), volume.replica_count as usize);
             // Only a recovery removes replicas, and never the last one.
             let recovered = self.replicas.keys().any(|id| self.gone.contains(id));
             assert!(has == wanted || recovered && (1..wanted).contains(&has), "{has} of {wanted}");
-            for replica in state.replicas_of(volume.group_id) {
+            for replica in state.replicas_of(volume.part.group_id) {
                 let shard = state.pool(replica.pool).expect("its pool").shard;
-                assert_eq!(shard, volume.shard, "{} is on another shard", replica.id);
+                assert_eq!(shard, volume.part.shard, "{} is on another shard", replica.id);
             }
-            let first = *self.shards.entry(volume.group_id).or_insert(volume.shard);
-            assert_eq!(first, volume.shard, "{} changed its shard", volume.group_id);
+            let first = *self.shards.entry(volume.part.group_id).or_insert(volume.part.shard);
+            assert_eq!(first, volume.part.shard, "{} changed its shard", volume.part.group_id);
         }
         for replica in state.replicas() {
             let first = *self.replicas.entry(replica.id).or_insert(replica.group_id);

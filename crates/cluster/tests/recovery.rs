@@ -4,17 +4,27 @@ use std::collections::BTreeSet;
 
 use crate::common::{acquire, booted_with, cluster_of, create, pool_id, ready_volume};
 use ballast_block::{GroupId, Level, NodeId, ReplicaId};
+use ballast_cluster::leases::LeaseCommand;
+use ballast_cluster::pools::PoolCommand;
+use ballast_cluster::replicas::ReplicaCommand;
 use ballast_cluster::{
-    ClusterState, Command, LeaseMode, NodeBooted, PoolState, ReplicaState, Reply,
+    ClusterCommand, ClusterState, Command, LeaseMode, NodeBooted, PoolState, ReplicaState, Reply,
 };
 
 /// Three nodes that share a leased volume, recovered after the first two lost their disks.
 fn recovered() -> ClusterState {
     let mut state = cluster_of(3);
     let volume = ready_volume(&mut state, "db", 1, 3);
-    state.apply(Command::AcquireLease(acquire(1, "n3", LeaseMode::SingleNodeWriter)));
+    state.apply(Command::Lease(LeaseCommand::Acquire(acquire(
+        1,
+        "n3",
+        LeaseMode::SingleNodeWriter,
+    ))));
     let before = state.clone();
-    let recover = Command::Recover { generation: 2, lost: [pool_id(1), pool_id(2)].into() };
+    let recover = Command::Cluster(ClusterCommand::Recover {
+        generation: 2,
+        lost: [pool_id(1), pool_id(2)].into(),
+    });
     assert_eq!(state.apply(recover.clone()), Reply::Done);
     let now = state.volume(volume.id).unwrap();
     assert_eq!(
@@ -32,15 +42,17 @@ fn recovered() -> ClusterState {
 
 fn left(members: &[u64]) -> Command {
     let members = members.iter().copied().map(ReplicaId).collect();
-    Command::ReplicasLeft { group_id: GroupId(1), members }
+    Command::Replica(ReplicaCommand::Left { group_id: GroupId(1), members })
 }
 
 /// Starts the node with a replacement pool that has the member id assigned to it.
 fn replace(state: &mut ClusterState, node: u32, pool: u8) {
     let member = state.node(NodeId(node)).unwrap().member;
     assert!(member.is_some_and(|member| member.0 > 1_000_000), "{member:?}");
-    let Command::NodeBooted(it) = booted_with(node, pool, 1, 5, 1 << 30) else { unreachable!() };
-    let booted = Command::NodeBooted(NodeBooted { member, level: Level(2), ..it });
+    let Command::Pool(PoolCommand::Booted(it)) = booted_with(node, pool, 1, 5, 1 << 30) else {
+        unreachable!()
+    };
+    let booted = Command::Pool(PoolCommand::Booted(NodeBooted { member, level: Level(2), ..it }));
     assert_eq!(state.apply(booted), Reply::Done);
 }
 
@@ -81,8 +93,11 @@ fn only_lost_replicas_that_left_the_group_are_deleted() {
     }
     state.apply(create("next", 2, 1));
     let unformed = state.clone();
-    let group_id = state.find_volume("next").unwrap().group_id;
-    state.apply(Command::ReplicasLeft { group_id, members: [ReplicaId(1000)].into() });
+    let group_id = state.find_volume("next").unwrap().part.group_id;
+    state.apply(Command::Replica(ReplicaCommand::Left {
+        group_id,
+        members: [ReplicaId(1000)].into(),
+    }));
     assert_eq!(state, unformed);
     assert!(state.pools().filter(|it| it.state == PoolState::Lost).count() == 2);
 }

@@ -1,7 +1,9 @@
 //! A host's lease of its replay copy ends with its lease of the source.
 
 use ballast_block::Level;
+use ballast_cluster::leases::LeaseCommand;
 use ballast_cluster::replay::copy_name;
+use ballast_cluster::snapshots::SnapshotCommand;
 use ballast_cluster::{CloneVolume, ClusterState, Command, LeaseMode, RollbackVolume, Source};
 
 use crate::common::snapshots::{
@@ -11,7 +13,7 @@ use crate::common::snapshots::{
 use crate::common::{acquire, created, forced, release, volume_id};
 
 fn lease(id: u8, host: &str) -> Command {
-    Command::AcquireLease(acquire(id, host, LeaseMode::Readers))
+    Command::Lease(LeaseCommand::Acquire(acquire(id, host, LeaseMode::Readers)))
 }
 
 /// Hosts a and b read volume 1. Volume 2 is the replay copy of a, 3 is its copy of that, and 4 is
@@ -24,7 +26,7 @@ fn with_copies(level: Level) -> ClusterState {
         let (name, from) = (copy_name(volume_id(source), host), Source::Volume(volume_id(source)));
         let random = ballast_block::SnapshotId::from_bytes([id; 16]);
         let clone = CloneVolume { name, random, ..clone_of(from, id) };
-        created(checked(&mut state, Command::CloneVolume(clone)));
+        created(checked(&mut state, Command::Snapshot(SnapshotCommand::CloneVolume(clone))));
         take(&mut state, source, 5);
         form(&mut state, id);
         created(checked(&mut state, lease(id, host)));
@@ -56,7 +58,10 @@ fn a_forced_lease_or_rollback_ends_the_copies_of_all_readers() {
     let snapshot = ready_snapshot(&mut state, 1, "s", 6);
     let writer = forced(acquire(1, "w", LeaseMode::SingleNodeWriter), "it writes");
     let back = RollbackVolume { force: true, ..rollback(1, snapshot, 0) };
-    for command in [Command::AcquireLease(writer), Command::RollbackVolume(back)] {
+    for command in [
+        Command::Lease(LeaseCommand::Acquire(writer)),
+        Command::Snapshot(SnapshotCommand::RollbackVolume(back)),
+    ] {
         let mut state = state.clone();
         created(checked(&mut state, command));
         assert_eq!(holders(&state), ["c", "", ""]);

@@ -4,7 +4,8 @@ use std::assert_matches;
 
 use crate::common::{cluster_of, create, pool_id};
 use ballast_block::ReplicaId;
-use ballast_cluster::{Refusal, RefusalCode, Reply};
+use ballast_cluster::pools::PoolError;
+use ballast_cluster::{Code, Error, Reply};
 
 #[test]
 fn replies_round_trip() {
@@ -21,9 +22,9 @@ fn replies_round_trip() {
 
 #[test]
 fn a_forwarded_refusal_keeps_its_code_and_message() {
-    let original = Refusal::UnknownPool { pool: pool_id(7) };
+    let original = Error::from(PoolError::UnknownPool { pool: pool_id(7) });
     let refused = Reply::Refused(original.clone());
     let Ok(Reply::Refused(forwarded)) = Reply::decode(&refused.encode()) else { panic!() };
-    assert_eq!(forwarded.code(), RefusalCode::NotFound);
+    assert_eq!(forwarded.code, Code::NotFound);
     assert_eq!(forwarded.to_string(), original.to_string());
 }

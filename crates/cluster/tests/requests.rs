@@ -3,6 +3,7 @@
 use ballast_block::Level;
 use ballast_cluster::backups::{BackupCommand, Id};
 use ballast_cluster::snapshot_groups::{Confirm, SnapshotGroupCommand};
+use ballast_cluster::snapshots::SnapshotCommand;
 use ballast_cluster::{CloneVolume, ClusterState, Command, Reply, Source, requests};
 
 use crate::backups::{id, offsite, restore, with_repository};
@@ -13,8 +14,8 @@ use crate::snapshot_groups::{confirmation, cut_both, with_two};
 
 fn under(request: Option<Id>, mut command: Command) -> Command {
     match &mut command {
-        Command::CreateSnapshot(it) => it.request = request,
-        Command::CloneVolume(it) => it.request = request,
+        Command::Snapshot(SnapshotCommand::Create(it)) => it.request = request,
+        Command::Snapshot(SnapshotCommand::CloneVolume(it)) => it.request = request,
         Command::RestoreVolume(it) => it.request = request,
         other => panic!("{other} has no request id"),
     }
@@ -23,7 +24,11 @@ fn under(request: Option<Id>, mut command: Command) -> Command {
 
 fn copies() -> [Command; 3] {
     let clone: CloneVolume = clone_of(Source::Volume(volume_id(1)), 3);
-    [snapshot_of(volume_id(1), "monday"), Command::CloneVolume(clone), restore(60)]
+    [
+        snapshot_of(volume_id(1), "monday"),
+        Command::Snapshot(SnapshotCommand::CloneVolume(clone)),
+        restore(60),
+    ]
 }
 
 fn with_ids() -> ClusterState {

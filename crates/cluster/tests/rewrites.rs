@@ -1,6 +1,8 @@
 //! Rollbacks and flattens: refusals, repeated requests, and what their ends release.
 
 use ballast_block::SnapshotId;
+use ballast_cluster::leases::LeaseCommand;
+use ballast_cluster::snapshots::SnapshotCommand;
 use ballast_cluster::{
     ClusterState, Command, LeaseMode, RollbackPhase, RollbackVolume, SnapshotPhase,
     SnapshotsApplied, Source,
@@ -10,7 +12,7 @@ use crate::common::snapshots::*;
 use crate::common::{acquire, created, ready_volume, volume_id};
 
 fn roll_back(state: &mut ClusterState, command: RollbackVolume) {
-    created(checked(state, Command::RollbackVolume(command)));
+    created(checked(state, Command::Snapshot(SnapshotCommand::RollbackVolume(command))));
 }
 
 fn last(state: &ClusterState, id: u8) -> (u64, SnapshotId, RollbackPhase) {
@@ -24,7 +26,10 @@ fn a_refused_rollback_changes_nothing() {
     let [blank, own, foreign] = [(1, "blank", 0), (1, "own", 7), (2, "foreign", 7)]
         .map(|(id, name, sequence)| ready_snapshot(&mut state, id, name, sequence));
     let uncut = asked(checked(&mut state, snapshot_of(volume_id(1), "uncut"))).id;
-    checked(&mut state, Command::AcquireLease(acquire(1, "pod", LeaseMode::SingleNodeWriter)));
+    checked(
+        &mut state,
+        Command::Lease(LeaseCommand::Acquire(acquire(1, "pod", LeaseMode::SingleNodeWriter))),
+    );
     for (to, seen, words) in [
         (blank, 0, "\"blank\""),
         (foreign, 0, "\"other\""),
@@ -33,7 +38,10 @@ fn a_refused_rollback_changes_nothing() {
         (own, 3, "Aborted"),
         (own, 0, "\"pod\""),
     ] {
-        let refusal = refusal_of(&mut state, Command::RollbackVolume(rollback(1, to, seen)));
+        let refusal = refusal_of(
+            &mut state,
+            Command::Snapshot(SnapshotCommand::RollbackVolume(rollback(1, to, seen))),
+        );
         assert!(refusal.contains(words), "{refusal}");
     }
     roll_back(&mut state, RollbackVolume { force: true, ..rollback(1, own, 0) });
@@ -46,8 +54,10 @@ fn a_volume_is_closed_until_its_rollback_ends_and_a_repeat_does_nothing() {
     let to = ready_snapshot(&mut state, 1, "s", 7);
     roll_back(&mut state, rollback(1, to, 0));
     take(&mut state, 1, 9);
-    let lease = Command::AcquireLease(acquire(1, "pod", LeaseMode::SingleNodeWriter));
-    let clone = Command::CloneVolume(clone_of(Source::Volume(volume_id(1)), 2));
+    let lease =
+        Command::Lease(LeaseCommand::Acquire(acquire(1, "pod", LeaseMode::SingleNodeWriter)));
+    let clone =
+        Command::Snapshot(SnapshotCommand::CloneVolume(clone_of(Source::Volume(volume_id(1)), 2)));
     for command in [lease.clone(), clone, delete(to), snapshot_of(volume_id(1), "mixed")] {
         assert!(refusal_of(&mut state, command).contains("rolled back"));
     }
@@ -74,7 +84,7 @@ fn a_rollback_takes_the_place_of_another_and_keeps_no_mixture() {
     let ended = first.rewrites.open().expect("it ran");
     let rewrites = Some(ballast_cluster::RewritesApplied { ended, flattened: None });
     let late = SnapshotsApplied { rewrites, ..all_taken(&first, 9) };
-    checked(&mut state, Command::SnapshotsApplied(late));
+    checked(&mut state, Command::Snapshot(SnapshotCommand::Applied(late)));
     assert_eq!(last(&state, 1), (2, two, RollbackPhase::Running));
     checked(&mut state, delete_volume(1));
     assert_eq!(last(&state, 1), (2, two, RollbackPhase::Abandoned));

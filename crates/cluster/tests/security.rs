@@ -3,7 +3,7 @@
 use ballast_cluster::limits::REVOCATIONS_MAX;
 use ballast_cluster::notices::Event;
 use ballast_cluster::security::{Revocation, RuleChange, Traffic};
-use ballast_cluster::{ClusterState, Command, RefusalCode};
+use ballast_cluster::{ClusterState, Code, Command};
 
 use crate::common::refused;
 use crate::common::snapshots::with_rewrites;
@@ -39,7 +39,7 @@ fn revocations_are_bounded_and_can_be_forgotten() {
         .for_each(|it| _ = state.apply(revoke(&format!("host/{it:0253}"), u64::MAX)));
     assert!(state.encode().len() <= state.length_at_most());
     assert_eq!(ClusterState::decode(&state.encode()).unwrap(), state);
-    assert_eq!(refused(state.apply(revoke("host/a", 1))).code(), RefusalCode::ResourceExhausted);
+    assert_eq!(refused(state.apply(revoke("host/a", 1))).code, Code::ResourceExhausted);
     state.apply(readmit(&format!("host/{:0253}", 0), u64::MAX, 0));
     state.apply(revoke("host/a", 1));
     assert!(state.security().bars("host/a"));

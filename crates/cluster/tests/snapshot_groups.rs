@@ -7,8 +7,11 @@ use ballast_cluster::backups::{
 use ballast_cluster::snapshot_groups::{
     Begin, Confirm, ConfirmedCut, Delete, NoteProblem, SnapshotGroupCommand,
 };
+use ballast_cluster::snapshots::SnapshotCommand;
 use ballast_cluster::trash::TrashCommand;
-use ballast_cluster::{ClusterState, Command, PoolState, Snapshot, SnapshotPhase, VolumePhase};
+use ballast_cluster::{
+    ClusterCommand, ClusterState, Command, PoolState, Snapshot, SnapshotPhase, VolumePhase,
+};
 
 use crate::common::snapshots::*;
 use crate::common::{ready_volume, report, volume_id};
@@ -127,7 +130,7 @@ fn a_refusal_for_one_volume_cuts_none() {
     assert!(refusal_of(&mut trashed, begin(9, &[1, 2])).starts_with("NotFound"));
 
     let target = listed(&mut state, 8, "g")[1].id;
-    checked(&mut state, Command::RollbackVolume(rollback(2, target, 0)));
+    checked(&mut state, Command::Snapshot(SnapshotCommand::RollbackVolume(rollback(2, target, 0))));
     for command in [begin(9, &[1, 2]), delete_group(8, true)] {
         assert!(refusal_of(&mut state, command).contains("is being rolled back"));
     }
@@ -192,7 +195,10 @@ fn a_recovery_keeps_pending_members_as_snapshots_of_their_own() {
     listed(&mut state, 8, "g");
     cut_both(&mut state, 9);
     let (pending, late) = (members(&state, 9), confirm(confirmation(&state, 9, "h")));
-    checked(&mut state, Command::Recover { generation: 2, lost: [].into() });
+    checked(
+        &mut state,
+        Command::Cluster(ClusterCommand::Recover { generation: 2, lost: [].into() }),
+    );
     for member in pending {
         let (_, kept) = state.snapshot_by_name(&format!("recovered-{}", member.id)).unwrap();
         assert_eq!(kept.group, None);

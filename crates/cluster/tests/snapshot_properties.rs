@@ -5,9 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::attributes::Attribute;
 use ballast_block::{Level, NodeId, Sequence, SnapshotId, VolumeId};
-use ballast_cluster::attributes::{Modification, ModifyVolume};
-use ballast_cluster::changes::{self, Stage, Wish, plan, plan_for_clone};
-use ballast_cluster::trash::{self, Elapsed, TrashCommand, Trashed};
+use ballast_cluster::planner::changes::{Wish, plan, plan_for_clone};
+use ballast_cluster::pools::PoolCommand;
+use ballast_cluster::replicas::{self, ReplicaCommand, Stage};
+use ballast_cluster::snapshots::SnapshotCommand;
+use ballast_cluster::trash::{self, Elapsed, TrashCommand};
+use ballast_cluster::volumes::{Modification, ModifyVolume, Trashed, VolumeCommand};
 use ballast_cluster::{
     CloneVolume, ClusterState, Command, CutReport, NodeBooted, PoolState, ReplicaState, Reply,
     RewritesApplied, RollbackVolume, SnapshotPhase, SnapshotsApplied, Source, Volume, VolumePhase,
@@ -145,7 +148,7 @@ impl World {
             }
         }
         for volume in self.state.volumes().filter(|it| it.phase == VolumePhase::Ready) {
-            assert!(volume.replicas.len() <= volume.replica_count as usize, "{volume:?}");
+            assert!(volume.part.replicas.len() <= volume.replica_count as usize, "{volume:?}");
             let mut cuts = self.groups.get(&volume.id).into_iter().flat_map(|it| it.cuts.keys());
             assert!(cuts.all(|id| volume.snapshots.get(*id).is_some()), "nobody would delete it");
             let Some(group) = self.groups.get(&volume.id) else { continue };
@@ -196,17 +199,21 @@ impl World {
     }
 
     fn reconcile(&mut self, volume: &Volume) {
-        let replicas: Vec<_> = self.state.all_replicas_of(volume.group_id).copied().collect();
+        let replicas: Vec<_> = self.state.all_replicas_of(volume.part.group_id).copied().collect();
         for ballast_cluster::Replica { id: replica, state, .. } in replicas {
             match state {
                 ReplicaState::Creating if !volume.awaits_cut() => {
-                    self.apply(Command::ReplicaReady { replica })
+                    self.apply(Command::Replica(ReplicaCommand::Ready { replica }))
                 }
-                ReplicaState::Removing => self.apply(Command::ReplicaRemoved { replica }),
+                ReplicaState::Removing => {
+                    self.apply(Command::Replica(ReplicaCommand::Removed { replica }))
+                }
                 _ => continue,
             };
         }
-        self.apply(Command::GroupFormed { group_id: volume.group_id });
+        self.apply(Command::Replica(ReplicaCommand::GroupFormed {
+            group_id: volume.part.group_id,
+        }));
     }
 
     /// Loses a pool, or with `restart` also starts another in its place.
@@ -214,16 +221,20 @@ impl World {
         let pools: Vec<_> = self.state.pools().copied().collect();
         let lost = pools.iter().find(|pool| pool.state == PoolState::Lost).filter(|_| restart);
         let old = *lost.unwrap_or(pick.get(&pools));
-        let replace = Command::ReplacePool { node: old.node, pool: old.id, guarded: false };
+        let replace =
+            Command::Pool(PoolCommand::Replace { node: old.node, pool: old.id, guarded: false });
         if let (Reply::Replacing { member }, true) = (self.apply(replace), restart) {
-            let Command::NodeBooted(it) = booted_with(old.node.0, 0, 1, 1, 1 << 30) else { return };
+            let Command::Pool(PoolCommand::Booted(it)) = booted_with(old.node.0, 0, 1, 1, 1 << 30)
+            else {
+                return;
+            };
             let (pool, member) = (pool_id(self.number), Some(member));
-            self.apply(Command::NodeBooted(NodeBooted {
+            self.apply(Command::Pool(PoolCommand::Booted(NodeBooted {
                 pool,
                 member,
                 level: self.state.level(),
                 ..it
-            }));
+            })));
         }
     }
 
@@ -235,16 +246,24 @@ impl World {
         let clone = |source| CloneVolume { replicas, ..clone_of(source, self.number) };
         Some(match step {
             Step::Snapshot => snapshot_of(volume.id, &format!("s-{}", self.number % 8)),
-            Step::CloneSnapshot => Command::CloneVolume(clone(Source::Snapshot(snapshot?))),
-            Step::CloneVolume => Command::CloneVolume(clone(Source::Volume(volume.id))),
-            Step::Resize => {
-                Command::ResizeVolume { volume: volume.id, size_bytes: volume.size_bytes + MIB }
+            Step::CloneSnapshot => {
+                Command::Snapshot(SnapshotCommand::CloneVolume(clone(Source::Snapshot(snapshot?))))
             }
+            Step::CloneVolume => {
+                Command::Snapshot(SnapshotCommand::CloneVolume(clone(Source::Volume(volume.id))))
+            }
+            Step::Resize => Command::Volume(VolumeCommand::Resize {
+                volume: volume.id,
+                size_bytes: volume.size_bytes + MIB,
+            }),
             Step::Rollback | Step::Flatten if self.state.level() < Level(6) => return None,
             Step::Rollback => {
                 let (owner, to) = self.state.snapshot(snapshot?)?;
                 let plain = rollback(0, to.id, owner.rewrites.rollbacks());
-                Command::RollbackVolume(RollbackVolume { volume: owner.id, ..plain })
+                Command::Snapshot(SnapshotCommand::RollbackVolume(RollbackVolume {
+                    volume: owner.id,
+                    ..plain
+                }))
             }
             Step::Flatten => flatten(volume.id.as_bytes()[0]),
             Step::Wish if self.state.level() >= Level(6) => {
@@ -252,30 +271,30 @@ impl World {
                 let counts = [1, 3, 5].map(Wish::Count);
                 let wish = counts.get(usize::from(self.number % 7)).copied();
                 let wish = wish.unwrap_or(Wish::Move { from, to: None });
-                plan(&self.state, volume, wish, &all_well()).ok()??
+                plan(&self.state, volume, wish, &all_well()).ok()??.command
             }
             Step::Cancel | Step::Advance | Step::GiveBack => self.step_of_change(step, pick)?,
             Step::Modify if self.state.level() >= Level(6) => {
                 let replicas = [1, 3, 5].get(usize::from(self.number % 7)).copied();
                 let to = Modification { replicas, ..set(Attribute::KeepDeleted, Some(60)) };
-                Command::ModifyVolume(ModifyVolume {
+                Command::Volume(VolumeCommand::Modify(ModifyVolume {
                     volume: volume.id,
                     seen_revision: self.state.revision(),
                     to,
-                })
+                }))
             }
             Step::Trash => Command::Trash(self.step_of_trash()?),
             Step::Read => read(snapshot?, "h"),
             Step::DeleteSnapshot => delete(snapshot?),
-            Step::DeleteVolume => Command::DeleteVolume { volume: volume.id },
+            Step::DeleteVolume => Command::Volume(VolumeCommand::Delete { volume: volume.id }),
             Step::Deliver if !self.reports.is_empty() => {
-                Command::SnapshotsApplied(pick.get(&self.reports).clone())
+                Command::Snapshot(SnapshotCommand::Applied(pick.get(&self.reports).clone()))
             }
             Step::ReplicasLeft => {
                 let left =
-                    self.state.replicas_of(volume.group_id).filter(|it| it.state.may_serve());
+                    self.state.replicas_of(volume.part.group_id).filter(|it| it.state.may_serve());
                 let members = left.map(|it| it.id).collect();
-                Command::ReplicasLeft { group_id: volume.group_id, members }
+                Command::Replica(ReplicaCommand::Left { group_id: volume.part.group_id, members })
             }
             _ => return None,
         })
@@ -293,11 +312,12 @@ impl World {
 
     fn step_of_change(&self, step: Step, pick: Index) -> Option<Command> {
         let state = &self.state;
-        let open: Vec<&Volume> = state.volumes().filter(|it| it.change().is_some()).collect();
+        let open: Vec<&Volume> = state.volumes().filter(|it| it.part.change().is_some()).collect();
         let volume = *(!open.is_empty()).then(|| pick.get(&open))?;
         let id = volume.id.as_bytes()[0];
-        Some(match (step, volume.change()?.stage) {
+        Some(match (step, volume.part.change()?.stage) {
             (Step::Cancel, _) => cancel(state, id),
+            (_, Stage::Verifying) => volume.change_command(replicas::Step::Verified),
             (Step::GiveBack, _) => members(state, id, 1, false),
             (_, Stage::Filling) => approval(state, id, 1),
             (_, Stage::MovingClones) => {
@@ -305,8 +325,14 @@ impl World {
             }
             (_, Stage::Switching) => members(state, id, 1, true),
             (_, Stage::Cancelled) => {
-                let (voters, learners) = (volume.replicas.iter().copied().collect(), [].into());
-                volume.change_command(changes::Step::Report { term: 1, index: 7, voters, learners })
+                let (voters, learners) =
+                    (volume.part.replicas.iter().copied().collect(), [].into());
+                volume.change_command(replicas::Step::Report {
+                    term: 1,
+                    index: 7,
+                    voters,
+                    learners,
+                })
             }
         })
     }
@@ -325,7 +351,7 @@ impl World {
                 let Some(report) = self.commit(volume) else { return };
                 self.reports.push(report.clone());
                 if matches!(step, Step::CommitAndDeliver) {
-                    self.apply(Command::SnapshotsApplied(report));
+                    self.apply(Command::Snapshot(SnapshotCommand::Applied(report)));
                 }
             }
             Step::EndRewrite => {
@@ -346,11 +372,11 @@ impl World {
 
     /// Deletes all that users see. No group reports: it may have lost its majority.
     fn delete_all(&mut self, snapshots_first: bool) {
-        let force = |(_, it): (_, &ballast_cluster::Snapshot)| Command::DeleteSnapshot {
-            snapshot: it.id,
-            force: true,
+        let force = |(_, it): (_, &ballast_cluster::Snapshot)| {
+            Command::Snapshot(SnapshotCommand::Delete { snapshot: it.id, force: true })
         };
-        let volumes = self.state.volumes().map(|it| Command::DeleteVolume { volume: it.id });
+        let volumes =
+            self.state.volumes().map(|it| Command::Volume(VolumeCommand::Delete { volume: it.id }));
         let mut commands: Vec<Command> = volumes.chain(self.state.snapshots().map(force)).collect();
         // A snapshot that a rollback reads is deleted only after its volume.
         let rolls_back = self.state.volumes().any(|it| it.rewrites.rolling_back().is_some());

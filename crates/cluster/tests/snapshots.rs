@@ -2,9 +2,15 @@
 
 use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
 use ballast_block::{Level, NodeId, Sequence, SnapshotId, VolumeId};
+use ballast_cluster::SnapshotPhase::*;
+use ballast_cluster::leases::LeaseCommand;
 use ballast_cluster::limits::{LEASES_PER_VOLUME_MAX, VOLUME_SNAPSHOTS_MAX};
+use ballast_cluster::pools::PoolCommand;
+use ballast_cluster::replicas::ReplicaCommand;
+use ballast_cluster::snapshots::SnapshotCommand;
+use ballast_cluster::volumes::VolumeCommand;
 use ballast_cluster::{
-    ClusterState, Command, CreateVolume, LeaseMode, PoolState, Reply, SnapshotPhase::*,
+    ClusterCommand, ClusterState, Command, CreateVolume, LeaseMode, PoolState, Reply,
     SnapshotsApplied, Source, VolumePhase,
 };
 
@@ -72,15 +78,18 @@ fn a_snapshot_deleted_while_cutting_stays_until_its_group_has_deleted_it() {
     let late = all_taken(&volume(&state, 1), 7);
     checked(&mut state, delete(id));
     assert!(state.find_snapshot("s").is_none() && state.find_snapshot(&id.to_string()).is_none());
-    checked(&mut state, Command::SnapshotsApplied(late.clone()));
+    checked(&mut state, Command::Snapshot(SnapshotCommand::Applied(late.clone())));
     assert_eq!(phase(&state, id), Some(Deleting));
     checked(
         &mut state,
-        Command::SnapshotsApplied(SnapshotsApplied { absent: vec![id], ..late.clone() }),
+        Command::Snapshot(SnapshotCommand::Applied(SnapshotsApplied {
+            absent: vec![id],
+            ..late.clone()
+        })),
     );
     assert_eq!(phase(&state, id), Some(Deleting), "that revision had not heard of the deletion");
     take(&mut state, 1, 8);
-    checked(&mut state, Command::SnapshotsApplied(late));
+    checked(&mut state, Command::Snapshot(SnapshotCommand::Applied(late)));
     assert_eq!(state.snapshots().count(), 0, "a late report adopts nothing");
 }
 
@@ -92,10 +101,16 @@ fn a_report_says_nothing_about_later_snapshots() {
     let second = asked(checked(&mut state, snapshot_of(volume_id(1), "second"))).id;
     checked(
         &mut state,
-        Command::SnapshotsApplied(SnapshotsApplied { absent: vec![second], ..report.clone() }),
+        Command::Snapshot(SnapshotCommand::Applied(SnapshotsApplied {
+            absent: vec![second],
+            ..report.clone()
+        })),
     );
     let cuts = vec![cut(second, 7, MIB)];
-    checked(&mut state, Command::SnapshotsApplied(SnapshotsApplied { cuts, ..report }));
+    checked(
+        &mut state,
+        Command::Snapshot(SnapshotCommand::Applied(SnapshotsApplied { cuts, ..report })),
+    );
     assert_eq!(phase(&state, second), Some(Cutting));
 }
 
@@ -105,7 +120,8 @@ fn readers_keep_a_snapshot_and_nothing_else() {
     let id = asked(checked(&mut state, snapshot_of(volume_id(1), "s"))).id;
     assert!(refusal_of(&mut state, read(id, "backup")).contains("still being cut"));
     take(&mut state, 1, 7);
-    let writer = Command::AcquireLease(acquire(1, "backup", LeaseMode::SingleNodeWriter));
+    let writer =
+        Command::Lease(LeaseCommand::Acquire(acquire(1, "backup", LeaseMode::SingleNodeWriter)));
     let before = created(checked(&mut state, writer));
     let lease = asked(checked(&mut state, read(id, "backup"))).leases[0].clone();
     assert!(Some(lease.epoch) > before.last_epoch);
@@ -113,11 +129,13 @@ fn readers_keep_a_snapshot_and_nothing_else() {
     assert_eq!(asked(checked(&mut state, read(id, "backup"))).leases[0], lease);
     assert!(refusal_of(&mut state, read(id, "a b")).starts_with("InvalidArgument"));
 
-    let release = |epoch| Command::ReleaseSnapshotLease {
-        snapshot: id,
-        host: "backup".to_owned(),
-        epoch,
-        seen_revision: None,
+    let release = |epoch| {
+        Command::Lease(LeaseCommand::ReleaseSnapshot {
+            snapshot: id,
+            host: "backup".to_owned(),
+            epoch,
+            seen_revision: None,
+        })
     };
     checked(&mut state, release(before.last_epoch));
     assert!(refusal_of(&mut state, delete(id)).contains("leased to host \"backup\""));
@@ -127,14 +145,15 @@ fn readers_keep_a_snapshot_and_nothing_else() {
         asked(state.apply(read(id, &format!("h{host}"))));
     }
     assert!(refusal_of(&mut state, read(id, "late")).starts_with("ResourceExhausted"));
-    checked(&mut state, Command::DeleteSnapshot { snapshot: id, force: true });
+    checked(&mut state, Command::Snapshot(SnapshotCommand::Delete { snapshot: id, force: true }));
     assert!(refusal_of(&mut state, read(id, "backup")).starts_with("NotFound"));
 }
 
 #[test]
 fn a_volume_has_a_limited_number_and_replies_do_not_grow_with_it() {
     let mut state = with_volume(3);
-    let resize = Command::ResizeVolume { volume: volume_id(1), size_bytes: 16 * MIB };
+    let resize =
+        Command::Volume(VolumeCommand::Resize { volume: volume_id(1), size_bytes: 16 * MIB });
     let plain = state.apply(resize.clone()).encode().len();
     for number in 0..VOLUME_SNAPSHOTS_MAX {
         asked(state.apply(snapshot_of(volume_id(1), &format!("s-{number}"))));
@@ -168,9 +187,9 @@ fn a_deleted_volume_stays_headless_for_its_snapshots() {
     assert_eq!((headless.snapshot_revision, phase(&state, id)), (2, Some(Cutting)));
     assert!(state.find_volume("data").or(state.find_volume(&headless.id.to_string())).is_none());
     for command in [
-        Command::AcquireLease(acquire(1, "h", LeaseMode::Readers)),
-        Command::ResizeVolume { volume: headless.id, size_bytes: 32 * MIB },
-        Command::CloneVolume(clone_of(Source::Volume(headless.id), 3)),
+        Command::Lease(LeaseCommand::Acquire(acquire(1, "h", LeaseMode::Readers))),
+        Command::Volume(VolumeCommand::Resize { volume: headless.id, size_bytes: 32 * MIB }),
+        Command::Snapshot(SnapshotCommand::CloneVolume(clone_of(Source::Volume(headless.id), 3))),
         snapshot_of(headless.id, "another"),
     ] {
         assert!(refusal_of(&mut state, command).starts_with("NotFound"));
@@ -193,14 +212,15 @@ fn snapshots_of_a_deleted_volume_keep_a_pool_from_being_abandoned() {
     ready_snapshot(&mut state, 1, "s", 7);
     checked(&mut state, delete_volume(1));
     checked(&mut state, report(1, PoolState::Lost, 1 << 30, 0));
-    let replace = Command::ReplacePool { node: NodeId(2), pool: pool_id(2), guarded: true };
+    let replace =
+        Command::Pool(PoolCommand::Replace { node: NodeId(2), pool: pool_id(2), guarded: true });
     assert!(refusal_of(&mut state, replace).contains("snapshots of the deleted volume \"data\""));
 }
 
 #[test]
 fn each_command_waits_for_its_level() {
     let id = SnapshotId::default();
-    let clone = Command::CloneVolume(clone_of(Source::Snapshot(id), 2));
+    let clone = Command::Snapshot(SnapshotCommand::CloneVolume(clone_of(Source::Snapshot(id), 2)));
     let commands = [snapshot_of(volume_id(1), "s"), read(id, "h"), clone];
     let mut state = cluster_of(3);
     for (level, allowed) in [(2, 0), (3, 1), (4, 2), (5, 3)] {
@@ -222,7 +242,7 @@ fn below_the_level_of_clones_snapshots_go_first() {
 }
 
 fn recover(state: &mut ClusterState) {
-    checked(state, Command::Recover { generation: 2, lost: [].into() });
+    checked(state, Command::Cluster(ClusterCommand::Recover { generation: 2, lost: [].into() }));
 }
 
 #[test]
@@ -236,12 +256,15 @@ fn after_a_recovery_the_group_says_which_snapshots_there_are() {
     let stray = SnapshotId::from_bytes([9; 16]);
     let (cuts, absent) = (vec![cut(stray, 3, MIB)], vec![gone]);
     let report = SnapshotsApplied { cuts, absent, ..all_taken(&volume(&state, 1), 0) };
-    checked(&mut state, Command::SnapshotsApplied(report));
+    checked(&mut state, Command::Snapshot(SnapshotCommand::Applied(report)));
     assert!(!volume(&state, 1).has_snapshots_in_doubt());
     assert_eq!([kept, gone].map(|id| phase(&state, id)), [Some(Ready), Some(Lost)]);
     let (_, adopted) = state.find_snapshot(&format!("recovered-{stray}")).expect("it is adopted");
     assert!(adopted.is_readable() && adopted.size_bytes == MIB);
-    for command in [read(gone, "h"), Command::CloneVolume(clone_of(Source::Snapshot(gone), 2))] {
+    for command in [
+        read(gone, "h"),
+        Command::Snapshot(SnapshotCommand::CloneVolume(clone_of(Source::Snapshot(gone), 2))),
+    ] {
         assert!(refusal_of(&mut state, command).contains("did not survive"));
     }
     checked(&mut state, delete(gone));
@@ -252,11 +275,11 @@ fn after_a_recovery_the_group_says_which_snapshots_there_are() {
 #[test]
 fn a_volume_whose_deletion_a_recovery_has_lost_is_deleted_again() {
     let mut state = with_volume(3);
-    checked(&mut state, Command::AcquireLease(acquire(1, "h", LeaseMode::Writers)));
+    checked(&mut state, Command::Lease(LeaseCommand::Acquire(acquire(1, "h", LeaseMode::Writers))));
     recover(&mut state);
     let cuts = vec![cut(SnapshotId::from_bytes([9; 16]), 3, MIB)];
     let report = SnapshotsApplied { cuts, ended: true, ..all_taken(&volume(&state, 1), 0) };
-    checked(&mut state, Command::SnapshotsApplied(report));
+    checked(&mut state, Command::Snapshot(SnapshotCommand::Applied(report)));
     let headless = volume(&state, 1);
     assert!(headless.headless && headless.leases.is_empty() && headless.snapshots.len() == 1);
 }
@@ -275,9 +298,9 @@ fn a_recovery_below_the_level_doubts_snapshots_once_the_level_has_risen() {
 fn a_group_that_was_recovered_alone_has_its_snapshots_doubted() {
     let mut state = with_volume(3);
     ready_snapshot(&mut state, 1, "s", 1);
-    checked(&mut state, Command::DoubtSnapshots { volume: volume_id(1) });
+    checked(&mut state, Command::Snapshot(SnapshotCommand::Doubt { volume: volume_id(1) }));
     let once = state.clone();
-    checked(&mut state, Command::DoubtSnapshots { volume: volume_id(1) });
+    checked(&mut state, Command::Snapshot(SnapshotCommand::Doubt { volume: volume_id(1) }));
     assert!(volume(&state, 1).has_snapshots_in_doubt() && state == once);
 }
 
@@ -287,17 +310,23 @@ fn fifteen_thousand_snapshots_fit_the_state_without_encoding_it() {
     let mut state = cluster_of(3);
     rise(&mut state, Level(5));
     for number in 0..500_u128 {
-        let Command::CreateVolume(plain) = create(&format!("pvc-{number:036}"), 0, 3) else {
+        let Command::Volume(VolumeCommand::Create(plain)) =
+            create(&format!("pvc-{number:036}"), 0, 3)
+        else {
             unreachable!()
         };
         let id = VolumeId::from_bytes(number.to_be_bytes());
-        let new = created(state.apply(Command::CreateVolume(CreateVolume { volume: id, ..plain })));
-        state.apply(Command::GroupFormed { group_id: new.group_id });
+        let new =
+            created(state.apply(Command::Volume(VolumeCommand::Create(CreateVolume {
+                volume: id,
+                ..plain
+            }))));
+        state.apply(Command::Replica(ReplicaCommand::GroupFormed { group_id: new.part.group_id }));
         for night in 0..30 {
             asked(state.apply(snapshot_of(id, &format!("snapshot-{:036}", number * 30 + night))));
         }
         let report = all_taken(state.volume(id).expect("it was made"), 1 << 32);
-        state.apply(Command::SnapshotsApplied(report));
+        state.apply(Command::Snapshot(SnapshotCommand::Applied(report)));
     }
     let bytes = state.encode();
     assert!((bytes.len()..CLUSTER_STATE_BYTES_MAX).contains(&state.length_at_most()));

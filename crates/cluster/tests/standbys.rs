@@ -1,17 +1,17 @@
 //! Standbys and named backups: random histories with late commands, and what is stored.
 
 use ballast_block::attributes::Attribute;
-use ballast_cluster::attributes::ModifyVolume;
-use ballast_cluster::backups::standby::{
-    self, Behind, FollowWork, Followed, Forced, PromoteWork, StandbyCommand, Step,
-};
+use ballast_cluster::backups::standby::{self, Behind, Followed, Forced, StandbyCommand, Step};
 use ballast_cluster::backups::{
-    self, Ask, BackupCommand, BackupId, BackupWork, Content, Job, Outcome, Release, RestoreVolume,
-    Work,
+    self, Ask, BackupCommand, BackupId, BackupWork, Content, FollowWork, Job, Outcome, PromoteWork,
+    Release, RestoreVolume, Work,
 };
+use ballast_cluster::leases::LeaseCommand;
+use ballast_cluster::snapshots::SnapshotCommand;
 use ballast_cluster::trash::{self, TrashCommand};
+use ballast_cluster::volumes::{ModifyVolume, VolumeCommand};
 use ballast_cluster::{
-    ClusterState, Command, LeaseMode, Reply, SnapshotsApplied, Source, VolumePhase,
+    ClusterCommand, ClusterState, Command, LeaseMode, Reply, SnapshotsApplied, Source, VolumePhase,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -37,7 +37,9 @@ fn work(number: u8) -> FollowWork {
 }
 
 fn new_standby(request: u8) -> Command {
-    let Command::CreateVolume(create) = create("standby", 2, 3) else { unreachable!() };
+    let Command::Volume(VolumeCommand::Create(create)) = create("standby", 2, 3) else {
+        unreachable!()
+    };
     let (job, asked) = (job(request, Work::Follow(work(1))), "offsite/data".to_owned());
     Command::RestoreVolume(Box::new(RestoreVolume {
         create,
@@ -100,9 +102,9 @@ fn a_standby_is_for_no_host_and_keeps_the_snapshot_that_it_would_be_promoted_to(
     let whole = volume(&state, 2).whole_snapshot().unwrap().clone();
     assert_eq!(whole.name, "standby-standby-1");
     for command in [
-        Command::AcquireLease(acquire(2, "host", LeaseMode::SingleNodeWriter)),
+        Command::Lease(LeaseCommand::Acquire(acquire(2, "host", LeaseMode::SingleNodeWriter))),
         snapshot_of(volume_id(2), "now"),
-        Command::RollbackVolume(rollback(2, whole.id, 0)),
+        Command::Snapshot(SnapshotCommand::RollbackVolume(rollback(2, whole.id, 0))),
         delete(whole.id),
         step(&state, 2, 62, Step::Demote("offsite".to_owned())),
         BackupCommand::Forget(crate::backups::offsite(50)).into(),
@@ -179,7 +181,7 @@ fn a_job_ends_with_a_volume_whose_deletion_a_recovery_had_lost() {
     checked(&mut state, promote);
     let epoch = hand_out(&mut state, 2);
     let report = SnapshotsApplied { ended: true, ..all_taken(&volume(&state, 1), 20) };
-    checked(&mut state, Command::SnapshotsApplied(report));
+    checked(&mut state, Command::Snapshot(SnapshotCommand::Applied(report)));
     checked(&mut state, finish(2, epoch, Outcome::Done));
     assert_eq!(state.backups().job(2).unwrap().end.unwrap().outcome(), Outcome::Cancelled);
 }
@@ -203,7 +205,10 @@ fn a_recovery_spares_the_snapshot_that_a_standby_was_about_to_take() {
     let cut = step(&state, 2, 63, Step::Cut(epoch));
     checked(&mut state, cut);
     take(&mut state, 2, 20);
-    checked(&mut state, Command::Recover { generation: 2, lost: [].into() });
+    checked(
+        &mut state,
+        Command::Cluster(ClusterCommand::Recover { generation: 2, lost: [].into() }),
+    );
     assert!(state.snapshot_by_name("standby-standby-2").is_some());
 }
 
@@ -262,11 +267,15 @@ fn command(state: &ClusterState, (kind, pick): (u8, Index), request: u8) -> Opti
         16 => named(request, "name"),
         17 => release(state, "name", request)?,
         18 => delete(*(!snapshots.is_empty()).then(|| pick.get(&snapshots))?),
-        19 => Command::CloneVolume(clone_of(Source::Volume(volume_id(one)), request)),
+        19 => Command::Snapshot(SnapshotCommand::CloneVolume(clone_of(
+            Source::Volume(volume_id(one)),
+            request,
+        ))),
         20 if request.is_multiple_of(3) => delete_volume(one),
-        21 if request.is_multiple_of(3) => {
-            Command::Recover { generation: request.into(), lost: [].into() }
-        }
+        21 if request.is_multiple_of(3) => Command::Cluster(ClusterCommand::Recover {
+            generation: request.into(),
+            lost: [].into(),
+        }),
         22 => {
             let (volume, kept) = trash::contents(state).next()?;
             let (name, volume, deleted_at) = (volume.name.clone(), volume.id, kept.deleted_at);
@@ -288,7 +297,7 @@ proptest! {
     ) {
         let (mut state, mut sent) = (with_standby(), Vec::new());
         let (to, seen_revision) = (set(Attribute::KeepDeleted, Some(60)), state.revision());
-        apply(&mut state, Command::ModifyVolume(ModifyVolume { volume: volume_id(2), seen_revision, to }));
+        apply(&mut state, Command::Volume(VolumeCommand::Modify(ModifyVolume { volume: volume_id(2), seen_revision, to })));
         for (request, (kind, pick)) in (70..).zip(steps) {
             let one = 1 + pick.index(2) as u8;
             let rewrite = state.volume(volume_id(one)).map(|it| it.rewrites.open());

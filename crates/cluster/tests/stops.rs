@@ -1,8 +1,9 @@
 //! Maintenance: who gets it, and what late commands can't do.
 
 use ballast_block::NodeId;
-use ballast_cluster::changes::plan;
-use ballast_cluster::stops::{StopCommand, in_maintenance};
+use ballast_cluster::nodes::in_maintenance;
+use ballast_cluster::planner::changes::plan;
+use ballast_cluster::stops::StopCommand;
 use ballast_cluster::{ClusterState, Command, PoolState, RegisterNode, Reply};
 
 use crate::changes::{all_well, to};

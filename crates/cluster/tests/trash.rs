@@ -1,8 +1,10 @@
 //! The trash: what it keeps, and that no repeated or late command shortens that.
 
 use ballast_block::attributes::Attribute::KeepDeleted;
-use ballast_cluster::attributes::Modification;
-use ballast_cluster::trash::{self, Elapsed, TrashCommand, Trashed};
+use ballast_cluster::leases::LeaseCommand;
+use ballast_cluster::snapshots::SnapshotCommand;
+use ballast_cluster::trash::{self, Elapsed, TrashCommand};
+use ballast_cluster::volumes::{Modification, Trashed};
 use ballast_cluster::{ClusterState, Command, LeaseMode, Source, VolumePhase};
 
 use crate::attributes::{modify, set};
@@ -48,9 +50,15 @@ fn a_volume_in_the_trash_has_no_name_and_no_users() {
     let mut state = keeping(60);
     let kept = deleted(&mut state);
     assert_eq!(deleted(&mut state), kept);
-    refusal_of(&mut state, Command::AcquireLease(acquire(1, "a", LeaseMode::Readers)));
+    refusal_of(
+        &mut state,
+        Command::Lease(LeaseCommand::Acquire(acquire(1, "a", LeaseMode::Readers))),
+    );
     refusal_of(&mut state, snapshot_of(volume_id(1), "late"));
-    refusal_of(&mut state, Command::CloneVolume(clone_of(Source::Volume(volume_id(1)), 3)));
+    refusal_of(
+        &mut state,
+        Command::Snapshot(SnapshotCommand::CloneVolume(clone_of(Source::Volume(volume_id(1)), 3))),
+    );
     ready_volume(&mut state, "data", 2, 3);
     assert!(refusal_of(&mut state, restore(kept, "data")).contains("--name"));
     checked(&mut state, delete_volume(2));

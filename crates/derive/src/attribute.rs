@@ -20,6 +20,8 @@ pub struct Options {
     pub is_oneof: bool,
     pub skip: bool,
     pub flatten: bool,
+    /// The tag of the only field of a message around the type's record.
+    pub within: Option<u32>,
     pub after_store: Option<Path>,
     pub after_load: Option<Path>,
 }
@@ -85,6 +87,7 @@ impl Options {
             "with" => self.form = Some(value::<Path>(input)?.into_token_stream()),
             "skip" => self.skip = true,
             "flatten" => self.flatten = true,
+            "within" => self.within = Some(value::<LitInt>(input)?.base10_parse()?),
             "after_store" => self.after_store = Some(value(input)?),
             "after_load" => self.after_load = Some(value(input)?),
             _ => return Err(Error::new_spanned(word, "unknown option of `stored`")),

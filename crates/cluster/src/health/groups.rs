@@ -1,11 +1,11 @@
-//! Which replicas count and are in sync, and what follows for their volume or the cluster group.
+//! Which replicas count and are in sync, what follows for their group, and what a group waits for.
 
 use std::collections::BTreeSet;
 
-use ballast_block::{GroupId, NodeId, PoolId, ShardId};
+use ballast_block::{GroupId, NodeId, NodeShard, PoolId, ShardId};
 
-use super::{Observation, ReplicaReportV1, Role, StallV1, of_group};
-use crate::{Node, Replica, ReplicaState, Volume, VolumePhase};
+use super::{NodeReportV1, Observation, ReplicaReportV1, Role, StallV1, of_group};
+use crate::model::{Node, Replica, ReplicaState, Volume, VolumePhase};
 
 /// A volume's state by its replicas alone, for guards and the planner. The health that users see
 /// has further causes, such as a full pool, which must not block a repair.
@@ -25,13 +25,13 @@ impl Observation {
     /// The replicas of which a volume needs a majority, lost ones included. Only this function and
     /// [`Self::is_good`] decide which replicas count.
     pub fn counted(&self, volume: &Volume) -> impl Iterator<Item = &Replica> {
-        let ids = self.recorded(volume).map_or_default(|volume| volume.replicas.as_slice());
+        let ids = self.recorded(volume).map_or_default(|volume| volume.part.replicas.as_slice());
         ids.iter().map(|id| &self.state.replicas[id])
     }
 
     /// The [`Self::counted`] replicas, and then those that join.
     pub fn with_joining(&self, volume: &Volume) -> impl Iterator<Item = &Replica> {
-        let joining = self.recorded(volume).map_or_default(Volume::joining);
+        let joining = self.recorded(volume).map_or_default(|volume| volume.part.joining());
         self.counted(volume).chain(joining.iter().map(|id| &self.state.replicas[id]))
     }
 
@@ -110,7 +110,7 @@ impl Observation {
     /// Whether the voters that answer are a majority only with a stalled one. That one keeps the
     /// leader in office, but takes no entry, so nothing commits.
     pub fn needs_stalled_voter(&self, volume: &Volume) -> bool {
-        let Some((_, leader)) = self.leader(volume.group_id) else { return false };
+        let Some((_, leader)) = self.leader(volume.part.group_id) else { return false };
         if !self.counted(volume).any(|replica| self.is_stalled(replica)) {
             return false;
         }
@@ -146,7 +146,7 @@ impl Observation {
         if volume.phase_for_users() != VolumePhase::Ready {
             return Redundancy::Unknown;
         }
-        if self.leader(volume.group_id).is_none()
+        if self.leader(volume.part.group_id).is_none()
             || self.needs_stalled_voter(volume)
             || self.is_locked(volume)
         {
@@ -189,7 +189,7 @@ impl Observation {
     /// the most.
     pub fn measured_by(&self, volume: &Volume) -> Option<&ReplicaReportV1> {
         let has_counted = |report: &&ReplicaReportV1| report.used_bytes.is_some();
-        let leader = self.leader(volume.group_id).map(|(_, leader)| leader);
+        let leader = self.leader(volume.part.group_id).map(|(_, leader)| leader);
         leader.filter(has_counted).or_else(|| {
             let reports = self.counted(volume).filter_map(|replica| self.report(replica));
             reports
@@ -197,4 +197,52 @@ impl Observation {
                 .max_by_key(|report| (report.applied_index, report.used_bytes))
         })
     }
+
+    /// What a group's replicas wait for, if any does.
+    pub fn doubt(&self, group_id: GroupId) -> Option<Doubt> {
+        let mut doubt = Doubt::default();
+        for (place, report) in self.with_doubts() {
+            for found in report.doubts.iter().filter(|doubt| doubt.group_id == group_id.0) {
+                doubt.damaged.insert(place.node);
+                doubt.absent.extend(found.absent.iter().copied().map(NodeId));
+            }
+        }
+        Some(doubt).filter(|doubt| !doubt.damaged.is_empty())
+    }
+
+    /// The shards that have such a replica.
+    pub fn shards_in_doubt(&self) -> impl Iterator<Item = NodeShard> {
+        self.with_doubts().map(|(place, _)| place)
+    }
+
+    /// A node that a recovered group waits for, because it may have later data.
+    pub fn awaited_survivor(&self, group_id: GroupId) -> Option<NodeId> {
+        self.by_place()
+            .find_map(|(_, report)| report.awaited_survivors.get(&group_id.0).copied().map(NodeId))
+    }
+
+    /// The replicas whose maps can't be loaded, by place and group.
+    pub fn unloaded(&self) -> impl Iterator<Item = (NodeShard, GroupId)> {
+        self.by_place()
+            .flat_map(|(place, report)| report.unloaded.iter().map(move |id| (place, GroupId(*id))))
+    }
+
+    fn with_doubts(&self) -> impl Iterator<Item = (NodeShard, &NodeReportV1)> {
+        self.by_place().filter(|(_, report)| !report.doubts.is_empty())
+    }
+
+    fn by_place(&self) -> impl Iterator<Item = (NodeShard, &NodeReportV1)> {
+        self.reports.iter().flat_map(|(&shard, reports)| {
+            reports.iter().map(move |(node, report)| (node.at(shard), report))
+        })
+    }
+}
+
+/// What the replicas of one group wait for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Doubt {
+    /// The nodes on which the last write is damaged.
+    pub damaged: BTreeSet<NodeId>,
+    /// The nodes that could tell whether it was acknowledged.
+    pub absent: BTreeSet<NodeId>,
 }

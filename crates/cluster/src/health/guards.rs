@@ -2,29 +2,126 @@
 //!
 //! The pool must not be serving, and without it a majority of each volume's replicas, and of the
 //! cluster group, must be in sync. The cluster's records show only which replicas exist. They are
-//! checked when the command is applied (`crates/cluster/src/abandon.rs`), so only one of two
-//! concurrent commands passes.
+//! checked when the command is applied (`crates/cluster/src/commands/pools/mod.rs`), so only one of
+//! two concurrent commands passes.
 
 use ballast_block::{GroupId, NodeId, PoolId, ReplicaId, ShardId};
-use thiserror::Error;
+use ballast_derive::Coded;
 
 use super::Observation;
-use crate::{Pool, PoolState, Volume, VolumePhase};
+use crate::model::{Part, Pool, PoolState, Volume, VolumePhase, handle};
 
-/// Why a pool must not be abandoned now.
-#[derive(Clone, Debug, Error, PartialEq, Eq)]
-pub enum Objection {
+impl Observation {
+    /// Checks that a pool may be abandoned, and returns its record. `force` accepts the loss of a
+    /// majority. A pool that is lost already passes.
+    pub fn check_abandon(&self, id: PoolId, force: bool) -> Result<&Pool, AbandonError> {
+        let pool = self.state.pool(id).ok_or(AbandonError::NoPoolToAbandon(id))?;
+        if pool.state == PoolState::Lost {
+            return Ok(pool);
+        }
+        let (answering, needed) = self.answering_and_needed();
+        if answering < needed {
+            return Err(AbandonError::NoQuorumToAbandon { answering, needed });
+        }
+        let report = self.shard_report(pool.place());
+        let serves = report.is_some_and(|report| report.pool_failure.is_empty());
+        match (serves, force) {
+            (true, false) => return Err(AbandonError::PoolServes { pool: id, node: pool.node }),
+            (true, true) => self.check_is_no_last_copy(pool)?,
+            (false, false) => self.check_can_be_missed(pool)?,
+            (false, true) => {}
+        }
+        Ok(pool)
+    }
+
+    /// Checks that all pools of a node may be abandoned, and that it does not answer.
+    pub fn check_is_dead(&self, node: NodeId) -> Result<(), AbandonError> {
+        // The observing node may be the one with the bad cable.
+        let mut reports = self.reports.values().flatten();
+        if reports.any(|(&from, report)| from == node || report.links.contains(&node.0)) {
+            return Err(AbandonError::NodeIsAlive(node));
+        }
+        self.state.pools_on(node).try_for_each(|pool| match self.check_abandon(pool.id, false) {
+            Err(AbandonError::VolumeNeedsPool { volume, .. }) => {
+                Err(AbandonError::VolumeNeedsNode(node, volume))
+            }
+            checked => checked.map(drop),
+        })
+    }
+
+    /// Checks that every group on a pool has a majority in sync without it, whether or not the pool
+    /// serves.
+    ///
+    /// The error is [`AbandonError::SyncNotKnown`] only if no group is known to need the pool.
+    pub fn check_can_be_missed(&self, pool: &Pool) -> Result<(), AbandonError> {
+        let &Pool { id: pool, node, shard, .. } = pool;
+        let moved = self.state.volumes().find(|volume| self.may_have_moved_to(&volume.part, pool));
+        let mut not_known = moved.map(|volume| format!("volume {:?}", handle(volume)));
+        for volume in self.volumes_on(pool) {
+            let (left, all) = (self.in_sync_without(volume, pool), self.counted(volume).count());
+            if left * 2 > all {
+                continue;
+            }
+            if self.undecided_without(volume.part.group_id, node) * 2 <= all {
+                return Err(AbandonError::VolumeNeedsPool {
+                    pool,
+                    volume: handle(volume),
+                    left,
+                    all,
+                });
+            }
+            not_known = Some(format!("volume {:?}", handle(volume)));
+        }
+        let (left, all) = (self.members_in_sync_without(node), self.voters());
+        if shard == ShardId(0) && left * 2 <= all {
+            if self.undecided_without(GroupId::CLUSTER, node) * 2 <= all {
+                return Err(AbandonError::ClusterNeedsPool { pool, left, all });
+            }
+            not_known = Some("the cluster group".to_owned());
+        }
+        not_known.map_or(Ok(()), |group| Err(AbandonError::SyncNotKnown { pool, group }))
+    }
+
+    /// Whether the volume's leader names a voter that may be on `pool`, and does not count in this
+    /// copy of the state yet.
+    fn may_have_moved_to(&self, part: &Part, pool: PoolId) -> bool {
+        let voters = self.leader(part.group_id).into_iter().flat_map(|(_, report)| &report.voters);
+        voters.map(|&id| ReplicaId(id)).any(|id| match self.state.replica(id) {
+            Some(known) => known.pool == pool && part.joining().contains(&id),
+            None => !self.state.has_given_out(id),
+        })
+    }
+
+    fn check_is_no_last_copy(&self, pool: &Pool) -> Result<(), AbandonError> {
+        let last =
+            self.volumes_on(pool.id).find(|volume| self.in_sync_without(volume, pool.id) == 0);
+        let Some(volume) = last.map(handle) else { return Ok(()) };
+        let node =
+            self.state.node(pool.node).map_or(pool.node.to_string(), |node| node.name.clone());
+        Err(AbandonError::PoolHasLastCopy { pool: pool.id, node, volume })
+    }
+
+    /// The ready volumes with a replica on `pool` that counts.
+    fn volumes_on(&self, pool: PoolId) -> impl Iterator<Item = &Volume> {
+        let ready = self.state.volumes().filter(|volume| volume.phase == VolumePhase::Ready);
+        ready.filter(move |volume| self.counted(volume).any(|replica| replica.pool == pool))
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
+#[code(FailedPrecondition)]
+pub enum AbandonError {
     /// The observing node has no record of it.
+    #[code(NotFound)]
     #[error("there is no pool {0}: see `ballastctl pool list`")]
-    PoolUnknown(PoolId),
+    NoPoolToAbandon(PoolId),
     /// The cluster group could not commit it.
     #[error(
         "no pool can be abandoned, not even by force, while the cluster has no majority: \
          {answering} of the {needed} nodes that it needs answer. Start the others; if their disks \
          are gone for good, format nothing and use `ballastd recover` (docs/guide/recover.md)"
     )]
-    NoQuorum {
-        /// How many nodes answer.
+    NoQuorumToAbandon {
         answering: usize,
         /// How many are a majority.
         needed: usize,
@@ -34,10 +131,10 @@ pub enum Objection {
         "pool {pool} of {node} serves: stop the node first, if it is to be abandoned (see \
          `ballastctl pool list` for the pool that you mean)"
     )]
-    Serves { pool: PoolId, node: NodeId },
+    PoolServes { pool: PoolId, node: NodeId },
     /// Its node was called dead, and answers.
     #[error("{0} is not dead, it answers: move its replicas away, and remove it without --dead")]
-    Alive(NodeId),
+    NodeIsAlive(NodeId),
     /// A volume, by its [`handle`], has no majority in sync without a dead node.
     #[error(
         "{0} can't be removed: volume {1:?} has no majority in sync without it (`ballastctl volume \
@@ -50,9 +147,8 @@ pub enum Objection {
         "pool {pool} of {node} serves, and no other replica of volume {volume:?} is known to have \
          its data: stop its node before you abandon it"
     )]
-    LastCopy {
+    PoolHasLastCopy {
         pool: PoolId,
-        /// Its node's name.
         node: String,
         /// The volume's [`handle`].
         volume: String,
@@ -62,7 +158,7 @@ pub enum Objection {
         "pool {pool} can't be abandoned yet: which replicas of {group} are in sync is not known \
          until they follow a leader; try again in a moment, and see `ballastctl status`"
     )]
-    NotKnown {
+    SyncNotKnown {
         pool: PoolId,
         /// The group, in words.
         group: String,
@@ -73,13 +169,12 @@ pub enum Objection {
          {volume:?} are in sync, which is no majority; start their nodes and wait until they are \
          (`ballastctl volume show {volume}`), or take its loss with --force and --reason"
     )]
-    VolumeNeedsIt {
+    VolumeNeedsPool {
         pool: PoolId,
         /// The volume's [`handle`].
         volume: String,
         /// How many are in sync without the pool.
         left: usize,
-        /// How many replicas count.
         all: usize,
     },
     /// The cluster group has no majority in sync without it.
@@ -88,110 +183,10 @@ pub enum Objection {
          cluster group, which is no majority; bring the others back first, or take its loss with \
          --force and --reason"
     )]
-    ClusterNeedsIt {
+    ClusterNeedsPool {
         pool: PoolId,
         /// How many are in sync without the pool.
         left: usize,
-        /// How many nodes vote.
         all: usize,
     },
-}
-
-/// What users call a volume: its name, or its id once it is deleted and the name is free.
-pub fn handle(volume: &Volume) -> String {
-    if volume.is_deleted() { volume.id.to_string() } else { volume.name.clone() }
-}
-
-impl Observation {
-    /// Checks that a pool may be abandoned, and returns its record. `force` accepts the loss of a
-    /// majority. A pool that is lost already passes.
-    pub fn check_abandon(&self, id: PoolId, force: bool) -> Result<&Pool, Objection> {
-        let pool = self.state.pool(id).ok_or(Objection::PoolUnknown(id))?;
-        if pool.state == PoolState::Lost {
-            return Ok(pool);
-        }
-        let (answering, needed) = self.answering_and_needed();
-        if answering < needed {
-            return Err(Objection::NoQuorum { answering, needed });
-        }
-        let report = self.shard_report(pool.place());
-        let serves = report.is_some_and(|report| report.pool_failure.is_empty());
-        match (serves, force) {
-            (true, false) => return Err(Objection::Serves { pool: id, node: pool.node }),
-            (true, true) => self.check_is_no_last_copy(pool)?,
-            (false, false) => self.check_can_be_missed(pool)?,
-            (false, true) => {}
-        }
-        Ok(pool)
-    }
-
-    /// Checks that all pools of a node may be abandoned, and that it does not answer.
-    pub fn check_is_dead(&self, node: NodeId) -> Result<(), Objection> {
-        // The observing node may be the one with the bad cable.
-        let mut reports = self.reports.values().flatten();
-        if reports.any(|(&from, report)| from == node || report.links.contains(&node.0)) {
-            return Err(Objection::Alive(node));
-        }
-        self.state.pools_on(node).try_for_each(|pool| match self.check_abandon(pool.id, false) {
-            Err(Objection::VolumeNeedsIt { volume, .. }) => {
-                Err(Objection::VolumeNeedsNode(node, volume))
-            }
-            checked => checked.map(drop),
-        })
-    }
-
-    /// Checks that every group on a pool has a majority in sync without it, whether or not the pool
-    /// serves.
-    ///
-    /// # Errors
-    /// [`Objection`]; [`Objection::NotKnown`] only if no group is known to need the pool.
-    pub fn check_can_be_missed(&self, pool: &Pool) -> Result<(), Objection> {
-        let &Pool { id: pool, node, shard, .. } = pool;
-        let moved = self.state.volumes().find(|volume| self.may_have_moved_to(volume, pool));
-        let mut not_known = moved.map(|volume| format!("volume {:?}", handle(volume)));
-        for volume in self.volumes_on(pool) {
-            let (left, all) = (self.in_sync_without(volume, pool), self.counted(volume).count());
-            if left * 2 > all {
-                continue;
-            }
-            if self.undecided_without(volume.group_id, node) * 2 <= all {
-                return Err(Objection::VolumeNeedsIt { pool, volume: handle(volume), left, all });
-            }
-            not_known = Some(format!("volume {:?}", handle(volume)));
-        }
-        let (left, all) = (self.members_in_sync_without(node), self.voters());
-        if shard == ShardId(0) && left * 2 <= all {
-            if self.undecided_without(GroupId::CLUSTER, node) * 2 <= all {
-                return Err(Objection::ClusterNeedsIt { pool, left, all });
-            }
-            not_known = Some("the cluster group".to_owned());
-        }
-        not_known.map_or(Ok(()), |group| Err(Objection::NotKnown { pool, group }))
-    }
-
-    /// Whether the volume's leader names a voter that may be on `pool`, and does not count in this
-    /// copy of the state yet.
-    fn may_have_moved_to(&self, volume: &Volume, pool: PoolId) -> bool {
-        let voters =
-            self.leader(volume.group_id).into_iter().flat_map(|(_, report)| &report.voters);
-        voters.map(|&id| ReplicaId(id)).any(|id| match self.state.replica(id) {
-            Some(known) => known.pool == pool && volume.joining().contains(&id),
-            None => !self.state.has_given_out(id),
-        })
-    }
-
-    fn check_is_no_last_copy(&self, pool: &Pool) -> Result<(), Objection> {
-        let last =
-            self.volumes_on(pool.id).find(|volume| self.in_sync_without(volume, pool.id) == 0);
-        let Some(volume) = last.map(handle) else { return Ok(()) };
-        let node =
-            self.state.node(pool.node).map_or(pool.node.to_string(), |node| node.name.clone());
-        Err(Objection::LastCopy { pool: pool.id, node, volume })
-    }
-
-    /// The ready volumes with a replica on `pool` that counts.
-    fn volumes_on(&self, pool: PoolId) -> impl Iterator<Item = &Volume> {
-        let ready = self.state.volumes().filter(|volume| volume.phase == VolumePhase::Ready);
-        ready.filter(move |volume| self.counted(volume).any(|replica| replica.pool == pool))
-    }
 }

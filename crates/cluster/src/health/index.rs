@@ -9,8 +9,8 @@ use std::ops::Range;
 use ballast_block::{GroupId, NodeId, ShardId};
 
 use super::{ReplicaReportV1, Reports};
-use crate::Replica;
-use crate::hint::Hint;
+use crate::model::Replica;
+use crate::shared::Hint;
 
 /// Where a replica's report is: its shard, its node, and its position in the node's report.
 pub(super) type Position = (ShardId, NodeId, usize);

@@ -3,35 +3,29 @@
 //!
 //! Never collects reports. They differ from node to node, so apply must not use anything here.
 
-mod doubts;
 mod groups;
 mod guards;
 mod index;
 mod pools;
 mod provisioning;
 mod reports;
-mod slow;
 mod stops;
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeId, NodeShard, ReplicaId, ShardId};
+use ballast_block::{GroupId, NodeId, NodeShard, ReplicaId, ShardId, VolumeId};
 
-pub use self::doubts::Doubt;
-pub use self::groups::Redundancy;
-pub use self::guards::{Objection, handle};
+pub use self::groups::{Doubt, Redundancy};
+pub use self::guards::AbandonError;
 use self::index::{Index, Position};
 pub use self::provisioning::{
     Overcommitted, Provisioning, check_growth, check_new, check_replicas,
 };
-pub use self::reports::{
-    DatesV1, DoubtV1, ErasureV1, ExposureV1, KeptKeyV1, NodeReportV1, PlainV1, RebuildV1,
-    ReplicaKeyV1, ReplicaReportV1, RewriteReportV1, Role, SecurityV1, StallV1, WatchV1, WriterV1,
-};
+pub use self::reports::*;
 pub use self::stops::Shortfall;
-use crate::{ClusterState, Replica};
+use crate::model::{ClusterState, Replica};
 
 /// The reports of the shards with one number, from each node that answered.
 pub type Reports = BTreeMap<NodeId, NodeReportV1>;
@@ -39,7 +33,6 @@ pub type Reports = BTreeMap<NodeId, NodeReportV1>;
 /// What one node knows of the cluster at one moment.
 #[derive(Clone)]
 pub struct Observation {
-    /// The node that observes.
     pub own: NodeId,
     /// How many nodes the cluster is to have, including those that have not joined yet.
     pub nodes: usize,
@@ -52,13 +45,15 @@ pub struct Observation {
     index: OnceLock<Index>,
     /// The replicas that are behind and get no further, and for how long. Only for a status.
     pub standing_still: BTreeMap<ReplicaId, Duration>,
+    /// For the planner: the volumes whose failed verification may be tried again, each with the
+    /// `Changes::revision` that the failure has left. The others' goals wait.
+    pub rested: BTreeMap<VolumeId, u64>,
 }
 
 impl Observation {
-    /// An observation without reports yet.
     pub fn new(own: NodeId, nodes: usize, state: ClusterState) -> Self {
-        let (ended, reports, index, standing_still) = Default::default();
-        Self { own, nodes, state, ended, reports, index, standing_still }
+        let (ended, reports, index, standing_still, rested) = Default::default();
+        Self { own, nodes, state, ended, reports, index, standing_still, rested }
     }
 
     /// Adds the reports of the shards that answered.
@@ -69,7 +64,6 @@ impl Observation {
         }
     }
 
-    /// The reports, by shard number.
     pub fn reports(&self) -> &BTreeMap<ShardId, Reports> {
         &self.reports
     }
@@ -107,7 +101,6 @@ impl Observation {
         Some((place.1, self.at(place)))
     }
 
-    /// The shard of [`Self::leader`].
     pub fn leader_place(&self, group_id: GroupId) -> Option<NodeShard> {
         let (shard, node, _) = self.index().leader(group_id)?;
         Some(node.at(shard))

@@ -1,8 +1,12 @@
 //! The state and the space of pools, by their nodes' reports or else by the cluster's records.
 
 use super::{NodeReportV1, Observation};
-use crate::changes::Observed;
-use crate::{Pool, PoolState, Replica, ReplicaState};
+use crate::limits::SLOW_WRITE_MICROS;
+use crate::model::{Pool, PoolState, Replica, ReplicaState};
+
+/// How many times as long as its partners' a slow disk's writes take. Models of one class differ by
+/// less.
+const SLOW_DISK_FACTOR: u64 = 5;
 
 impl Observation {
     /// A pool's state, from its node's live report or else as last recorded.
@@ -27,7 +31,7 @@ impl Observation {
         let counts = |replica: &&Replica| {
             self.state
                 .volume_of_group(replica.group_id)
-                .is_some_and(|of| of.replicas.contains(&replica.id))
+                .is_some_and(|of| of.part.replicas.contains(&replica.id))
         };
         let on_pool = self.state.replicas_on(pool.node).filter(|replica| replica.pool == pool.id);
         on_pool.filter(|replica| replica.state != ReplicaState::Removed).filter(counts)
@@ -52,17 +56,6 @@ impl Observation {
         replicas.map(|replica| replica.history_bytes).sum()
     }
 
-    /// The nodes and pools that don't answer, for planning a change of replicas.
-    pub fn absences(&self) -> Observed {
-        let nodes = self.state.nodes().map(|node| node.id);
-        let silent = self.state.pools().filter(|pool| self.shard_report(pool.place()).is_none());
-        Observed {
-            absent: nodes.filter(|&node| self.reports_of(node).next().is_none()).collect(),
-            silent: silent.map(|pool| pool.id).collect(),
-            ..Observed::default()
-        }
-    }
-
     /// Whether a pool's node answers, and its shard does not.
     pub fn is_silent(&self, pool: &Pool) -> bool {
         if pool.node == self.own && self.ended.contains_key(&pool.shard) {
@@ -78,5 +71,21 @@ impl Observation {
         let only = of_shard.filter(serves).count() == 1;
         self.shard_report(pool.place())
             .filter(|report| only && serves(&pool) && !report.is_stand_in)
+    }
+
+    /// Whether a pool's writes take long, and several times as long as the median of the pools that
+    /// share a volume and its class.
+    pub fn is_slow(&self, pool: &Pool) -> bool {
+        let micros = |pool: &Pool| self.live_pool(pool)?.write_micros;
+        let Some(own) = micros(pool).filter(|&micros| micros > SLOW_WRITE_MICROS) else {
+            return false;
+        };
+        let partners = self.state.partners_of(pool.id);
+        let alike = partners.filter(|partner| partner.disk.class == pool.disk.class);
+        let mut theirs = Vec::from_iter(alike.filter_map(micros));
+        theirs.sort_unstable();
+        // Of two, the faster one counts: the other may be slow as well.
+        let median = theirs.get(theirs.len().saturating_sub(1) / 2);
+        median.is_some_and(|median| own > median.saturating_mul(SLOW_DISK_FACTOR))
     }
 }

@@ -1,13 +1,13 @@
 //! Provisioned volume size against pool capacity. Volumes are thin, so pools can be overcommitted.
 
 use ballast_block::show::show_size;
-use thiserror::Error;
+use ballast_derive::Coded;
 
-use crate::changes::source_of;
-use crate::{ClusterState, PoolState, Volume};
+use crate::model::{ClusterState, PoolState, Volume, source_of};
 
 /// A request would provision more than the limit allows.
-#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Coded)]
+#[code(ResourceExhausted)]
 #[error(
     "volumes would be provisioned with {} on pools of {}, and volumes.overcommit_percent is \
      {percent}: delete volumes, add pools, or raise it",
@@ -29,7 +29,6 @@ pub struct Provisioning {
 }
 
 impl Provisioning {
-    /// The totals for this cluster state.
     pub fn of(state: &ClusterState) -> Self {
         let volumes = state.volumes().filter(|volume| volume.is_live());
         let provisioned =
@@ -69,7 +68,6 @@ pub fn check_new(
     }
 }
 
-/// Whether a volume may grow to that size.
 pub fn check_growth(
     state: &ClusterState,
     percent: Option<u64>,

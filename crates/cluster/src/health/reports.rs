@@ -3,7 +3,7 @@
 
 use prost::Message;
 
-use crate::keys::KeyV1;
+use crate::model::KeyV1;
 
 /// A replica's part in its Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,7 +12,6 @@ pub enum Role {
     Leader,
     /// It votes, and takes entries.
     Follower,
-    /// It asks for votes.
     Candidate,
     /// It takes entries, and has no vote.
     Learner,
@@ -23,7 +22,6 @@ pub enum Role {
 }
 
 impl Role {
-    /// Its name on the wire.
     pub fn name(self) -> &'static str {
         match self {
             Self::Leader => "leader",
@@ -39,7 +37,6 @@ impl Role {
 /// What a node knows of one of its replicas.
 #[derive(Clone, PartialEq, Message)]
 pub struct ReplicaReportV1 {
-    /// The Raft group.
     #[prost(uint64, tag = "1")]
     pub group_id: u64,
     #[prost(uint64, tag = "2")]
@@ -49,10 +46,8 @@ pub struct ReplicaReportV1 {
     pub role_name: String,
     #[prost(uint64, tag = "4")]
     pub term: u64,
-    /// Last log index.
     #[prost(uint64, tag = "5")]
     pub last_index: u64,
-    /// Last applied index.
     #[prost(uint64, tag = "6")]
     pub applied_index: u64,
     /// Retained log in bytes.
@@ -67,10 +62,8 @@ pub struct ReplicaReportV1 {
     /// The writer's node, 0 = none.
     #[prost(uint32, tag = "10")]
     pub writer_node: u32,
-    /// The volume's size, in bytes, as applied here.
     #[prost(uint64, tag = "11")]
     pub size: u64,
-    /// Last purged index.
     #[prost(uint64, tag = "12")]
     pub purged_index: u64,
     /// On the leader: the replicas that count as voters under any next leader. During a membership
@@ -174,7 +167,6 @@ pub struct KeptKeyV1 {
 }
 
 impl ReplicaReportV1 {
-    /// Its part in its group.
     pub fn role(&self) -> Role {
         let known = [Role::Leader, Role::Follower, Role::Candidate, Role::Learner, Role::Stopped];
         known.into_iter().find(|role| role.name() == self.role_name).unwrap_or(Role::Unknown)
@@ -203,7 +195,6 @@ impl ReplicaReportV1 {
     }
 }
 
-/// The progress of a rollback or a flatten.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct RewriteReportV1 {
     /// The snapshot revision that asked for it.
@@ -223,7 +214,6 @@ pub struct RewriteReportV1 {
     pub waits_for_space: bool,
 }
 
-/// The progress of one replica's resync.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct RebuildV1 {
     #[prost(uint64, tag = "1")]
@@ -234,7 +224,6 @@ pub struct RebuildV1 {
     /// Payload that it has yet to pull: an estimate.
     #[prost(uint64, tag = "3")]
     pub left_bytes: u64,
-    /// The mean rate so far.
     #[prost(uint64, tag = "4")]
     pub bytes_per_second: u64,
 }
@@ -284,7 +273,6 @@ pub struct NodeReportV1 {
     /// Bytes that the pool gains at its next start, because its disk has grown.
     #[prost(uint64, tag = "41")]
     pub pool_unused: u64,
-    /// Its software version.
     #[prost(string, tag = "8")]
     pub version: String,
     /// Its wall clock, in milliseconds since 1970.
@@ -361,7 +349,6 @@ pub struct NodeReportV1 {
     pub awaited_survivors: std::collections::BTreeMap<u64, u32>,
 }
 
-/// The progress of a pool's erasure.
 #[derive(Clone, PartialEq, Message)]
 pub struct ErasureV1 {
     /// Bytes of the pool that are not overwritten yet.
@@ -375,7 +362,6 @@ pub struct ErasureV1 {
 /// A replica whose last write is damaged, and may have been acknowledged.
 #[derive(Clone, PartialEq, Message)]
 pub struct DoubtV1 {
-    /// The Raft group.
     #[prost(uint64, tag = "1")]
     pub group_id: u64,
     /// The nodes that could tell, and do not answer.
@@ -438,7 +424,6 @@ pub struct DatesV1 {
 /// A node's plain connections of one kind.
 #[derive(Clone, PartialEq, Message)]
 pub struct PlainV1 {
-    /// How many there are.
     #[prost(uint32, tag = "1")]
     pub connections: u32,
     /// Some of the other ends' IP addresses.

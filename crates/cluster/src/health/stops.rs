@@ -5,11 +5,9 @@ use std::fmt;
 
 use ballast_block::{GroupId, NodeId};
 
-use super::{Observation, handle};
-use crate::stops::in_maintenance;
-use crate::{Replica, Volume, VolumePhase};
+use super::Observation;
+use crate::model::{Part, Replica, Volume, VolumePhase, handle, in_maintenance};
 
-/// A group that would have no majority in sync.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shortfall {
     /// The volume's [`handle`]; `None` for the cluster group.
@@ -73,10 +71,10 @@ impl Observation {
             let member = |replica: &Replica| {
                 let key = self.report(replica).and_then(|report| report.key.as_ref());
                 let has_key = key.is_none_or(|key| !key.is_missing);
-                (replica.node, has_key && self.is_good_when_it_votes(volume, replica))
+                (replica.node, has_key && self.is_good_when_it_votes(&volume.part, replica))
             };
-            let changes = volume.change().filter(|_| volume.changes.cancelled.is_none());
-            let after = changes.into_iter().flat_map(|_| volume.replicas_after());
+            let changes = volume.part.change().filter(|_| volume.part.changes.cancelled.is_none());
+            let after = changes.into_iter().flat_map(|_| volume.part.replicas_after());
             let after = after.filter_map(|id| self.state.replica(id)).map(member).collect();
             Quorum { volume: Some(volume), now: self.counted(volume).map(member).collect(), after }
         });
@@ -89,12 +87,12 @@ impl Observation {
     }
 
     /// A switch waits for the replicas that join. Once it has begun, they may vote already.
-    fn is_good_when_it_votes(&self, volume: &Volume, replica: &Replica) -> bool {
-        if !volume.joining().contains(&replica.id) {
+    fn is_good_when_it_votes(&self, part: &Part, replica: &Replica) -> bool {
+        if !part.joining().contains(&replica.id) {
             return self.is_good(replica);
         }
-        let leader = self.leader(volume.group_id).filter(|_| self.report(replica).is_some());
-        !volume.is_switching()
+        let leader = self.leader(part.group_id).filter(|_| self.report(replica).is_some());
+        !part.is_switching()
             || leader.is_some_and(|(_, report)| report.caught_up.contains(&replica.id.0))
     }
 
@@ -122,7 +120,7 @@ impl Observation {
         let is_led = |id: GroupId| self.leader(id).is_some_and(|(node, _)| nodes.contains(&node));
         let is_heir =
             |replica: &Replica| self.is_good(replica) && !in_maintenance(&self.state, replica.node);
-        let led = self.state.volumes().filter(|volume| is_led(volume.group_id));
+        let led = self.state.volumes().filter(|volume| is_led(volume.part.group_id));
         let mut serving = self.state.nodes().filter(|node| node.maintenance.is_none());
         let cluster =
             is_led(GroupId::CLUSTER) && serving.any(|node| self.is_member_in_sync(node.id));

@@ -12,10 +12,9 @@ use ballast_block::NodeId;
 
 use super::Hold;
 use super::board::{Board, FULL, Tree};
-use crate::Pool;
-use crate::changes::Motive;
-use crate::domains::{self, crowding};
 use crate::health::{Redundancy, WatchV1};
+use crate::model::domains::{self, crowding};
+use crate::model::{Motive, Pool};
 
 /// Balancing begins when two pools differ by this much, and goes on until they differ by half.
 const GAP_MAX: u128 = FULL / 10;
@@ -38,7 +37,7 @@ pub(super) fn spread(board: &mut Board<'_>) {
     for tree in free_trees(board, Motive::Spread, can_spread) {
         let (from, others) = (tree.place.node, board.others(&tree));
         let is_better = |to: NodeId| crowding(state, to, &others) < crowding(state, from, &others);
-        if !board.has_move(tree.volume)
+        if !board.has_move(&tree.volume.part)
             && board.best_place(&tree, Motive::Spread).is_some_and(|to| is_better(to.node))
         {
             board.add(&tree, Motive::Spread, hold.clone());
@@ -63,7 +62,7 @@ pub(super) fn balance(board: &mut Board<'_>, overshoots: bool) {
                 && (overshoots || board.fill(from, -bytes) >= board.fill(to.place(), bytes))
         };
         if board.fill(from, 0) > Some(least + GAP_MAX / 2)
-            && !board.has_move(tree.volume)
+            && !board.has_move(&tree.volume.part)
             && board.best_place(&tree, Motive::Balance).is_some_and(is_better)
         {
             board.add(&tree, Motive::Balance, hold.clone());

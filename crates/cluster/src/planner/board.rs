@@ -5,12 +5,16 @@ use std::collections::BTreeMap;
 
 use ballast_block::{GroupId, NodeId, NodeShard};
 
+use super::changes::{self, Observed, Plan, Wish};
 use super::{Hold, Move, Patience, Turn};
-use crate::changes::{self, ChangeReplicas, Motive, Observed, Step, Wish, offers_base, source_of};
+use crate::commands::replicas::verifies_reductions;
+use crate::commands::{placement, stops};
 use crate::health::Observation;
 use crate::limits::{MOVE_BYTES_MIN, MOVE_POOL_PERCENT_MAX, POOL_MOVE_BYTES_MAX, SMALL_MOVE_BYTES};
-use crate::roster::Duty;
-use crate::{Command, Pool, PoolState, Replica, Volume, VolumePhase, domains, placement, stops};
+use crate::model::{
+    Cause, Duty, Motive, Part, Pool, PoolState, Replica, Volume, VolumePhase, domains, offers_base,
+    source_of,
+};
 
 /// A full pool, in the unit of [`Board::fill`].
 pub(super) const FULL: u128 = 1 << 40;
@@ -110,7 +114,7 @@ impl<'a> Board<'a> {
         };
         let root = std::iter::successors(Some((own, replica)), below).last();
         let (volume, lowest) = root.expect("it begins with one");
-        let tree = self.trees.entry((volume.group_id, place)).or_insert(Tree {
+        let tree = self.trees.entry((volume.part.group_id, place)).or_insert(Tree {
             volume,
             replica: lowest,
             place,
@@ -130,7 +134,7 @@ impl<'a> Board<'a> {
             && seen.shard_report(place).is_some_and(|report| {
                 report.pool_failure.is_empty() && report.not_created.contains_key(&replica.id.0)
             });
-        tree.has_last_copy |= own.replicas.len() == 1;
+        tree.has_last_copy |= own.part.replicas.len() == 1;
         tree.is_wanted_there |= own.chosen_nodes.contains(&node)
             || own.chosen_leader == Some(node)
             || stops::is_used_on(&seen.state, own, node);
@@ -174,8 +178,8 @@ impl<'a> Board<'a> {
         self.moves
     }
 
-    pub(super) fn has_move(&self, volume: &Volume) -> bool {
-        self.moved.contains_key(&volume.group_id)
+    pub(super) fn has_move(&self, part: &Part) -> bool {
+        self.moved.contains_key(&part.group_id)
     }
 
     /// How full the shard's pool is with `more` bytes, if it takes replicas.
@@ -188,7 +192,8 @@ impl<'a> Board<'a> {
     fn other_pools(&self, tree: &Tree<'_>) -> Vec<&'a Pool> {
         let pools = &self.seen.state.pools;
         let now = || self.seen.counted(tree.volume).map(|replica| &pools[&replica.pool]).collect();
-        let mut all: Vec<_> = self.moved.get(&tree.volume.group_id).cloned().unwrap_or_else(now);
+        let mut all: Vec<_> =
+            self.moved.get(&tree.volume.part.group_id).cloned().unwrap_or_else(now);
         all.retain(|pool| pool.place() != tree.place);
         all
     }
@@ -204,10 +209,11 @@ impl<'a> Board<'a> {
     pub(super) fn best_place(&self, tree: &Tree<'_>, motive: Motive) -> Option<&'a Pool> {
         let (state, others) = (&self.seen.state, self.others(tree));
         let partners = Vec::from_iter(self.other_pools(tree).iter().map(|pool| pool.id));
-        let all = Vec::from_iter(state.all_replicas_of(tree.volume.group_id));
+        let all = Vec::from_iter(state.all_replicas_of(tree.volume.part.group_id));
         let places = Vec::from_iter(all.iter().map(|replica| state.place_of(replica)));
-        let members =
-            state.members_of(tree.volume.group_id).filter(|replica| replica.id != tree.replica.id);
+        let members = state
+            .members_of(tree.volume.part.group_id)
+            .filter(|replica| replica.id != tree.replica.id);
         let nodes =
             Vec::from_iter(members.map(|replica| replica.node).chain(others.iter().copied()));
         let class = state.pools[&tree.replica.pool].disk.class;
@@ -239,15 +245,16 @@ impl<'a> Board<'a> {
 
     /// Adds the volume's open change, unless it only follows its source.
     pub(super) fn add_open(&mut self, volume: &Volume, turn: Turn) {
-        let (state, change) = (&self.seen.state, volume.change().expect("it has one"));
+        let (state, change) = (&self.seen.state, volume.part.change().expect("it has one"));
         let pool = |id: &_| &state.pools[&state.replicas[id].pool];
         let places = |ids: &[_]| Vec::from_iter(ids.iter().map(|id| pool(id).place()));
         let (from, to) = (places(&change.drop), places(&change.add));
-        self.moved.insert(volume.group_id, volume.replicas_after().iter().map(pool).collect());
-        let leader = self.seen.leader(volume.group_id).map(|(_, report)| report);
+        self.moved
+            .insert(volume.part.group_id, volume.part.replicas_after().iter().map(pool).collect());
+        let leader = self.seen.leader(volume.part.group_id).map(|(_, report)| report);
         for new in change.add.iter().map(|id| &state.replicas[id]) {
             // A move that copies nothing must not keep the others waiting.
-            if let Some((sender, report)) = self.seen.leader_place(volume.group_id).zip(leader)
+            if let Some((sender, report)) = self.seen.leader_place(volume.part.group_id).zip(leader)
                 && self.answers(state.place_of(new))
                 && !report.caught_up.contains(&new.id.0)
                 && !self.seen.is_stalled(new)
@@ -255,12 +262,14 @@ impl<'a> Board<'a> {
                 self.occupy((sender, state.place_of(new)), change.motive, change.bytes);
             }
         }
-        let follows =
-            |source: &Volume| places(source.leaving()).iter().any(|place| from.contains(place));
-        if source_of(state, volume).is_some_and(follows) {
+        let follows = |source: &Volume| {
+            !source.part.is_verifying()
+                && places(source.part.leaving()).iter().any(|place| from.contains(place))
+        };
+        if !volume.part.is_verifying() && source_of(state, volume).is_some_and(follows) {
             return;
         }
-        from.iter().for_each(|&place| self.take_off(volume, place));
+        from.iter().for_each(|&place| self.take_off(&volume.part, place));
         to.iter().for_each(|&place| self.put_on(place, change.bytes, 1));
         let (from, to) = (from.first().copied(), to.first().copied());
         let (motive, bytes) = (change.motive, change.bytes);
@@ -270,8 +279,10 @@ impl<'a> Board<'a> {
     /// Plans to move a tree to its best place, and begins that unless something holds it.
     pub(super) fn add(&mut self, tree: &Tree<'_>, motive: Motive, hold: Option<Hold>) {
         let (&Tree { volume, place: from, bytes, .. }, to) = (tree, self.best_place(tree, motive));
-        let leader =
-            self.seen.leader_place(volume.group_id).filter(|_| volume.phase == VolumePhase::Ready);
+        let leader = self
+            .seen
+            .leader_place(volume.part.group_id)
+            .filter(|_| volume.phase == VolumePhase::Ready);
         let hold = hold.or(self.seen.state.is_planner_paused.then_some(Hold::Paused));
         let turn = match (leader, to, hold) {
             (None, ..) => Turn::Held(Hold::NoLeader),
@@ -283,28 +294,30 @@ impl<'a> Board<'a> {
         // What may never move reserves no place that another move could use.
         let is_sure = !matches!(&turn, Turn::Held(hold) if *hold != Hold::Paused);
         if let Some(to) = to.filter(|_| is_sure || motive > Motive::Goal) {
-            self.moved.insert(volume.group_id, [self.other_pools(tree), vec![to]].concat());
-            self.take_off(volume, from);
+            self.moved.insert(volume.part.group_id, [self.other_pools(tree), vec![to]].concat());
+            self.take_off(&volume.part, from);
             self.put_on(to.place(), bytes, tree.replicas);
         }
-        self.trees.remove(&(volume.group_id, from));
+        self.trees.remove(&(volume.part.group_id, from));
         let to = to.filter(|_| is_sure).map(Pool::place);
         self.moves.push(Move { volume: volume.id, from: Some(from), to, motive, bytes, turn });
     }
 
     fn begin(&mut self, tree: &Tree<'_>, (leader, to): (NodeShard, &Pool), motive: Motive) -> Turn {
-        if self.has_move(tree.volume) || !self.allows((leader, to.place()), motive, tree.bytes) {
+        if self.has_move(&tree.volume.part)
+            || !self.allows((leader, to.place()), motive, tree.bytes)
+        {
             return Turn::Queued;
         }
-        let bytes = [(tree.volume.group_id, tree.bytes)].into();
+        let bytes = [(tree.volume.part.group_id, tree.bytes)].into();
         let observed = Observed { bytes, motive, ..self.seen.absences() };
         let wish = Wish::Place { from: tree.place, to: to.id };
         match changes::plan(&self.seen.state, tree.volume, wish, &observed) {
-            Ok(command) => {
+            Ok(plan) => {
                 self.occupy((leader, to.place()), motive, tree.bytes);
-                command.map_or(Turn::Queued, Turn::Due)
+                plan.map_or(Turn::Queued, |plan| Turn::Due(plan.command))
             }
-            Err(refusal) => Turn::Held(Hold::Refused(refusal)),
+            Err(error) => Turn::Held(Hold::Refused(error)),
         }
     }
 
@@ -314,30 +327,34 @@ impl<'a> Board<'a> {
         let observed = Observed::of(seen, volume, motive);
         let planned = changes::plan(&seen.state, volume, Wish::Count(count), &observed);
         let (to, bytes) = match &planned {
-            Ok(Some(Command::ChangeReplicas(ChangeReplicas {
-                step: Step::Begin { add, bytes, .. },
-                ..
-            }))) if !add.is_empty() => {
-                (Vec::from_iter(add.iter().map(|id| seen.state.pools[id].place())), *bytes)
-            }
+            Ok(Some(plan)) if !plan.targets.is_empty() => (
+                Vec::from_iter(plan.targets.iter().map(|id| seen.state.pools[id].place())),
+                plan.bytes,
+            ),
             _ => (Vec::new(), 0),
         };
         let is_damaged = |replica| {
             seen.report(replica).is_some_and(|report| report.unrepaired > 0 || report.differing > 0)
         };
-        let turn = match (seen.leader_place(volume.group_id), planned) {
+        let changes = &volume.part.changes;
+        let is_resting = changes.cancelled == Some(Cause::NotVerified)
+            && seen.rested.get(&volume.id) != Some(&changes.revision);
+        let turn = match (seen.leader_place(volume.part.group_id), planned) {
             (None, _) => Turn::Held(Hold::NoLeader),
-            (_, Err(refusal)) => Turn::Held(Hold::Refused(refusal)),
+            (_, Err(error)) => Turn::Held(Hold::Refused(error)),
             _ if seen.state.is_planner_paused => Turn::Held(Hold::Paused),
-            _ if self.has_move(volume) => Turn::Queued,
+            _ if self.has_move(&volume.part) => Turn::Queued,
             _ if to.is_empty() && !seen.counted(volume).all(|replica| seen.is_good(replica)) => {
                 Turn::Held(Hold::NotInSync)
             }
             _ if to.is_empty() && seen.counted(volume).any(is_damaged) => {
                 Turn::Held(Hold::NotSound)
             }
-            _ if to.is_empty() => Turn::AfterVerifying,
-            (Some(leader), Ok(Some(command)))
+            _ if to.is_empty() && !verifies_reductions(&seen.state) => Turn::AfterVerifying,
+            _ if to.is_empty() && is_resting => {
+                Turn::Held(Hold::NotVerified(changes.cancellation().unwrap_or_default()))
+            }
+            (Some(leader), Ok(Some(Plan { command, .. })))
                 if to.iter().all(|&to| self.allows((leader, to), motive, bytes)) =>
             {
                 to.iter().for_each(|&to| self.occupy((leader, to), motive, bytes));
@@ -357,8 +374,8 @@ impl<'a> Board<'a> {
             .all(|load| load.allows(motive, bytes))
     }
 
-    fn take_off(&mut self, volume: &Volume, place: NodeShard) {
-        if let Some(tree) = self.trees.remove(&(volume.group_id, place)) {
+    fn take_off(&mut self, part: &Part, place: NodeShard) {
+        if let Some(tree) = self.trees.remove(&(part.group_id, place)) {
             let load = self.load(place);
             (load.bytes, load.replicas) = (load.bytes - tree.bytes, load.replicas - tree.replicas);
         }

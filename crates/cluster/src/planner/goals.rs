@@ -1,12 +1,11 @@
 //! The changes that give volumes the number of replicas and the class of disks of their goals.
 
 use super::board::{Board, Tree};
-use crate::changes::Motive;
-use crate::{ClusterState, Replica, Volume};
+use crate::model::{ClusterState, Motive, Replica, Volume};
 
 /// The number comes first: new replicas go to the right disks, and dropped ones need no move.
 pub(super) fn all(board: &mut Board<'_>) {
-    for volume in board.volumes().filter(|volume| volume.change().is_none()) {
+    for volume in board.volumes().filter(|volume| volume.part.change().is_none()) {
         if let Some(count) = volume.goal.replicas {
             board.add_count(volume, count);
         }

@@ -8,18 +8,19 @@ use ballast_block::NodeId;
 
 use super::board::{Board, Tree};
 use super::{Hold, Turn, goals};
-use crate::changes::{Cause, Motive, Stage, Step, check_cancel};
-use crate::disks::Condition;
-use crate::roster::Duty;
-use crate::stops::in_maintenance;
-use crate::{ClusterState, Node, PoolState, Replica, ReplicaState, Volume, domains};
+use crate::commands::replicas::{Step, check_cancel, is_goal_withdrawn};
+use crate::model::{
+    Cause, ClusterState, Condition, Duty, Motive, Node, Part, PoolState, Replica, ReplicaState,
+    Stage, Volume, domains, in_maintenance,
+};
 
 pub(super) fn open_changes(board: &mut Board<'_>) {
-    for volume in board.volumes().filter(|volume| volume.change().is_some()) {
+    for volume in board.volumes().filter(|volume| volume.part.change().is_some()) {
         let cause =
             why_cancel(board, volume).filter(|_| check_cancel(&board.seen.state, volume).is_ok());
         let cancel = cause.map(|cause| volume.change_command(Step::Cancel(cause)));
-        board.add_open(volume, cancel.map_or(Turn::Runs, Turn::Due));
+        let open = if volume.part.is_verifying() { Turn::Verifying } else { Turn::Runs };
+        board.add_open(volume, cancel.map_or(open, Turn::Due));
     }
 }
 
@@ -37,20 +38,33 @@ fn duty(state: &ClusterState, replica: &Replica) -> Duty {
 fn why_cancel(board: &Board<'_>, volume: &Volume) -> Option<Cause> {
     let state = &board.seen.state;
     let is_silent =
-        |replica: &Replica| silence(board, volume, replica) >= Some(board.patience.brief());
-    let change = volume.change().filter(|change| change.stage != Stage::Cancelled)?;
+        |replica: &Replica| silence(board, &volume.part, replica) >= Some(board.patience.brief());
+    let change = volume.part.change().filter(|change| change.stage != Stage::Cancelled)?;
+    if change.stage == Stage::Verifying {
+        if is_goal_withdrawn(state, volume) {
+            return Some(Cause::NotNeeded);
+        }
+        // Without the leader's word, a silence may be the planner's own fault.
+        let has_leader = board.seen.leader(volume.part.group_id).is_some();
+        let needs_repair = |replica: &Replica| {
+            replica.state == ReplicaState::Lost
+                || board.is_not_created(replica)
+                || has_leader && is_silent(replica)
+        };
+        return board.seen.counted(volume).any(needs_repair).then_some(Cause::Repair);
+    }
     if change.motive == Motive::Goal && change.replica_count != volume.replica_count {
         if volume.goal.replicas != Some(change.replica_count) {
             return Some(Cause::NotNeeded);
         }
-        board.seen.leader(volume.group_id)?;
+        board.seen.leader(volume.part.group_id)?;
         return change.add.iter().any(|id| is_silent(&state.replicas[id])).then_some(Cause::Silent);
     }
-    let old = state.replica(*volume.leaving().first()?)?;
-    let new = state.replica(*volume.joining().first()?)?;
+    let old = state.replica(*volume.part.leaving().first()?)?;
+    let new = state.replica(*volume.part.joining().first()?)?;
     let stays = |replica: &Replica| matches!(duty(state, replica), Duty::Serving | Duty::Cordoned);
     // Without the leader's word, the fault may be the planner's own.
-    board.seen.leader(volume.group_id)?;
+    board.seen.leader(volume.part.group_id)?;
     let is_gone = |replica: &Replica| {
         replica.id != old.id && (replica.state == ReplicaState::Lost || is_silent(replica))
     };
@@ -81,9 +95,9 @@ fn is_second_on_node(board: &Board<'_>, volume: &Volume, replica: &Replica) -> b
 
 /// How long the volume's leader has not heard the shard of a replica that does not answer. The
 /// planner's own node may be the one with the bad cable.
-fn silence(board: &Board<'_>, volume: &Volume, replica: &Replica) -> Option<Duration> {
+fn silence(board: &Board<'_>, part: &Part, replica: &Replica) -> Option<Duration> {
     let (seen, place) = (board.seen, board.seen.state.place_of(replica));
-    let leader = seen.leader_place(volume.group_id).unwrap_or(seen.own.first_shard());
+    let leader = seen.leader_place(part.group_id).unwrap_or(seen.own.first_shard());
     let silent = &seen.shard_report(leader)?.watch.as_ref()?.silent_seconds;
     let seconds = silent.get(&place.number()).or(silent.get(&place.node.first_shard().number()))?;
     (!board.answers(place)).then(|| Duration::from_secs(*seconds))
@@ -105,7 +119,7 @@ pub(super) fn repairs(board: &mut Board<'_>) {
     // Those first that the fewest further failures would stop.
     let good = |volume| seen.counted(volume).filter(|replica| seen.is_good(replica)).count();
     waiting.sort_by_cached_key(|(_, tree)| {
-        good(tree.volume).saturating_sub(tree.volume.replicas.len() / 2)
+        good(tree.volume).saturating_sub(tree.volume.part.replicas.len() / 2)
     });
     for (wait, tree) in waiting {
         let hold = match duty(&seen.state, tree.replica) {
@@ -128,13 +142,14 @@ fn time_to_repair(board: &Board<'_>, tree: &Tree<'_>) -> Option<Duration> {
         _ if in_maintenance(state, node) => None,
         _ if tree.is_not_created => return board.patience.repair.map(|_| Duration::ZERO),
         (Duty::Draining, _) => {
-            let is_gone = silence(board, tree.volume, tree.replica)? >= board.patience.brief();
+            let is_gone =
+                silence(board, &tree.volume.part, tree.replica)? >= board.patience.brief();
             return is_gone.then_some(Duration::ZERO);
         }
         (_, PoolState::Ok) => board.patience.repair,
         (_, PoolState::Failed | PoolState::Lost) => board.patience.failed_pool(),
     };
-    Some(patience?.saturating_sub(silence(board, tree.volume, tree.replica)?))
+    Some(patience?.saturating_sub(silence(board, &tree.volume.part, tree.replica)?))
 }
 
 /// Whether several nodes are silent for no known reason, and are over a fifth of all or a whole

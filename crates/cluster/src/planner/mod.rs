@@ -6,20 +6,22 @@
 
 mod balancing;
 mod board;
+pub mod changes;
 mod goals;
 mod leaving;
+pub mod voters;
 
 use std::time::Duration;
 
 use ballast_block::show::show_seconds;
 use ballast_block::{NodeShard, VolumeId};
-use thiserror::Error;
 
 use self::board::Board;
-use crate::changes::Motive;
+use crate::error::Error;
 use crate::health::Observation;
 use crate::limits::MOVE_POOL_PERCENT_MAX;
-use crate::{ClusterState, Command, Pool, Refusal};
+use crate::machine::Command;
+use crate::model::{ClusterState, Motive, Pool};
 
 /// How long the planner waits before it acts unasked. `None` means for ever.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,18 +63,16 @@ pub struct Move {
     pub from: Option<NodeShard>,
     /// The shard that gets one, if there is any.
     pub to: Option<NodeShard>,
-    /// Why.
     pub motive: Motive,
     /// About how much it copies.
     pub bytes: u64,
-    /// What becomes of it now.
     pub turn: Turn,
 }
 
 impl Move {
     /// The shards that it takes a replica off, and those that an open change brings one to.
     pub fn places<'a>(&self, state: &'a ClusterState) -> impl Iterator<Item = NodeShard> + 'a {
-        let change = state.volume(self.volume).and_then(|volume| volume.change());
+        let change = state.volume(self.volume).and_then(|volume| volume.part.change());
         let replicas = change.into_iter().flat_map(|change| change.add.iter().chain(&change.drop));
         self.from.into_iter().chain(replicas.map(|id| state.place_of(&state.replicas[id])))
     }
@@ -83,8 +83,8 @@ impl Move {
     }
 }
 
-/// What becomes of a move now.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "a plan lives for one round")]
 pub enum Turn {
     /// Its change is open.
     Runs,
@@ -92,8 +92,10 @@ pub enum Turn {
     Due(Command),
     /// Other moves come first.
     Queued,
-    /// It drops replicas, so the volume is verified first: one that leaves may have the only good
-    /// copy of a block. `crates/node/src/upkeep/reductions.rs` does both.
+    /// The change is open, in `Stage::Verifying`.
+    Verifying,
+    /// The move drops replicas, and the cluster's feature level lacks `Stage::Verifying`. The
+    /// caller verifies the volume, and then begins the change.
     AfterVerifying,
     /// It does not begin yet.
     Held(Hold),
@@ -102,12 +104,11 @@ pub enum Turn {
 impl Turn {
     /// Whether it runs or is about to. What may take any time holds no other move up.
     pub fn is_near(&self) -> bool {
-        !matches!(self, Self::Held(_) | Self::AfterVerifying)
+        !matches!(self, Self::Held(_) | Self::Verifying | Self::AfterVerifying)
     }
 }
 
-/// Why a move does not begin.
-#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Hold {
     #[error("begins in {}, if it is still needed then", show_seconds(.0.as_secs()))]
     Early(Duration),
@@ -139,8 +140,10 @@ pub enum Hold {
         "no replica is dropped while they differ or have damage: see `ballastctl volume verify`"
     )]
     NotSound,
+    #[error("no replica is dropped until the next attempt, because {0}")]
+    NotVerified(String),
     #[error(transparent)]
-    Refused(Refusal),
+    Refused(Error),
 }
 
 /// The open changes, and then the planned ones, the most urgent first.

@@ -5,9 +5,13 @@ pub mod snapshots;
 use std::collections::BTreeMap;
 
 use ballast_block::{ClusterId, Epoch, Level, NodeId, PoolId, ShardId, VolumeId};
+use ballast_cluster::leases::LeaseCommand;
+use ballast_cluster::pools::PoolCommand;
+use ballast_cluster::replicas::ReplicaCommand;
+use ballast_cluster::volumes::VolumeCommand;
 use ballast_cluster::{
-    AcquireLease, ClusterState, Command, CreateVolume, LeaseMode, NodeBooted, PoolSpace, PoolState,
-    Refusal, RegisterNode, Reply, Volume,
+    AcquireLease, ClusterState, Command, CreateVolume, Error, LeaseMode, NodeBooted, PoolSpace,
+    PoolState, RegisterNode, Reply, Volume,
 };
 
 pub const MIB: u64 = 1 << 20;
@@ -44,7 +48,7 @@ pub fn booted_with(
 ) -> Command {
     let space = PoolSpace { capacity_bytes, used_bytes: 0 };
     let pool = pool_id(pool);
-    Command::NodeBooted(NodeBooted {
+    Command::Pool(PoolCommand::Booted(NodeBooted {
         node: NodeId(node),
         pool,
         shard: ShardId(0),
@@ -57,7 +61,7 @@ pub fn booted_with(
         member: None,
         told: None,
         level: Level::FIRST,
-    })
+    }))
 }
 
 /// Applies `report` as a live process would: repeats it, echoing the `PoolOlder` reply.
@@ -65,20 +69,22 @@ pub fn alive(state: &mut ClusterState, report: Command) -> Reply {
     let Reply::PoolOlder { known } = state.apply(report.clone()) else {
         panic!("a report of an older start is not believed at once")
     };
-    let Command::NodeBooted(it) = report else { unreachable!() };
-    state.apply(Command::NodeBooted(NodeBooted { told: Some(known), ..it }))
+    let Command::Pool(PoolCommand::Booted(it)) = report else { unreachable!() };
+    state.apply(Command::Pool(PoolCommand::Booted(NodeBooted { told: Some(known), ..it })))
 }
 
 /// The same start, on another shard than the first.
 pub fn on_shard(shard: u32, booted: Command) -> Command {
-    let Command::NodeBooted(mut booted) = booted else { panic!("not a start: {booted}") };
+    let Command::Pool(PoolCommand::Booted(mut booted)) = booted else {
+        panic!("not a start: {booted}")
+    };
     booted.shard = ShardId(shard);
-    Command::NodeBooted(booted)
+    Command::Pool(PoolCommand::Booted(booted))
 }
 
 pub fn report(pool: u8, state: PoolState, capacity_bytes: u64, used_bytes: u64) -> Command {
     let space = PoolSpace { capacity_bytes, used_bytes };
-    Command::ReportPool { pool: pool_id(pool), space, state }
+    Command::Pool(PoolCommand::Report { pool: pool_id(pool), space, state })
 }
 
 pub fn create(name: &str, id: u8, replicas: u32) -> Command {
@@ -86,7 +92,7 @@ pub fn create(name: &str, id: u8, replicas: u32) -> Command {
 }
 
 pub fn create_sized(name: &str, id: u8, replicas: u32, size_bytes: u64) -> Command {
-    Command::CreateVolume(CreateVolume {
+    Command::Volume(VolumeCommand::Create(CreateVolume {
         volume: volume_id(id),
         name: name.to_owned(),
         size_bytes,
@@ -97,14 +103,16 @@ pub fn create_sized(name: &str, id: u8, replicas: u32, size_bytes: u64) -> Comma
         disks: None,
         key: None,
         profile: Default::default(),
-    })
+    }))
 }
 
 /// Adds preferred nodes to a create command.
 pub fn preferring(nodes: &[u32], create: Command) -> Command {
-    let Command::CreateVolume(mut create) = create else { panic!("not a creation: {create}") };
+    let Command::Volume(VolumeCommand::Create(mut create)) = create else {
+        panic!("not a creation: {create}")
+    };
     create.preferred = nodes.iter().copied().map(NodeId).collect();
-    Command::CreateVolume(create)
+    Command::Volume(VolumeCommand::Create(create))
 }
 
 /// A lease of volume N for a host, not forced, not read-only.
@@ -127,9 +135,11 @@ pub fn acquire(id: u8, host: &str, mode: LeaseMode) -> AcquireLease {
 pub fn seen(revision: u64, command: Command) -> Command {
     let seen_revision = Some(revision);
     match command {
-        Command::AcquireLease(it) => Command::AcquireLease(AcquireLease { seen_revision, ..it }),
-        Command::ReleaseLease { volume, host, epoch, .. } => {
-            Command::ReleaseLease { volume, host, epoch, seen_revision }
+        Command::Lease(LeaseCommand::Acquire(it)) => {
+            Command::Lease(LeaseCommand::Acquire(AcquireLease { seen_revision, ..it }))
+        }
+        Command::Lease(LeaseCommand::Release { volume, host, epoch, .. }) => {
+            Command::Lease(LeaseCommand::Release { volume, host, epoch, seen_revision })
         }
         other => other,
     }
@@ -147,7 +157,12 @@ pub fn forced(lease: AcquireLease, reason: &str) -> AcquireLease {
 /// Releases a lease; `epoch` 0 = whichever the host has.
 pub fn release(id: u8, host: &str, epoch: u64) -> Command {
     let (volume, host) = (volume_id(id), host.to_owned());
-    Command::ReleaseLease { volume, host, epoch: Epoch::new(epoch), seen_revision: None }
+    Command::Lease(LeaseCommand::Release {
+        volume,
+        host,
+        epoch: Epoch::new(epoch),
+        seen_revision: None,
+    })
 }
 
 /// `nodes` nodes, each with one empty pool of 1 GiB.
@@ -177,10 +192,15 @@ pub fn cluster_of_shards(nodes: u32, shards: u32) -> ClusterState {
 /// Creates a volume, makes its replicas, forms its group.
 pub fn ready_volume(state: &mut ClusterState, name: &str, id: u8, replicas: u32) -> Volume {
     let volume = created(state.apply(create(name, id, replicas)));
-    for &replica in &volume.replicas {
-        assert_eq!(state.apply(Command::ReplicaReady { replica }), Reply::Done);
+    for &replica in &volume.part.replicas {
+        assert_eq!(state.apply(Command::Replica(ReplicaCommand::Ready { replica })), Reply::Done);
     }
-    assert_eq!(state.apply(Command::GroupFormed { group_id: volume.group_id }), Reply::Done);
+    assert_eq!(
+        state.apply(Command::Replica(ReplicaCommand::GroupFormed {
+            group_id: volume.part.group_id
+        })),
+        Reply::Done
+    );
     state.volume(volume.id).expect("it was created").clone()
 }
 
@@ -191,7 +211,7 @@ pub fn created(reply: Reply) -> Volume {
     }
 }
 
-pub fn refused(reply: Reply) -> Refusal {
+pub fn refused(reply: Reply) -> Error {
     match reply {
         Reply::Refused(refusal) => refusal,
         other => panic!("not refused: {other:?}"),

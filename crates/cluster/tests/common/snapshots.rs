@@ -1,10 +1,14 @@
 //! Commands about snapshots and clones, and the reports that a volume's leader would send.
 
 use ballast_block::{Level, ReplicaId, Sequence, SnapshotId, VolumeId};
+use ballast_cluster::leases::LeaseCommand;
+use ballast_cluster::replicas::ReplicaCommand;
+use ballast_cluster::snapshots::SnapshotCommand;
+use ballast_cluster::volumes::VolumeCommand;
 use ballast_cluster::{
-    CloneVolume, ClusterState, Command, CreateSnapshot, CutReport, FlattenVolume, PoolStart, Reply,
-    RewritesApplied, RollbackVolume, Snapshot, SnapshotContent, SnapshotPhase, SnapshotsApplied,
-    Source, Volume,
+    CloneVolume, ClusterCommand, ClusterState, Command, CreateSnapshot, CutReport, FlattenVolume,
+    PoolStart, Reply, RewritesApplied, RollbackVolume, Snapshot, SnapshotContent, SnapshotPhase,
+    SnapshotsApplied, Source, Volume,
 };
 
 use super::{CREATED_AT_MS, MIB, cluster_of, created, ready_volume, refused, volume_id};
@@ -14,7 +18,10 @@ pub fn rise(state: &mut ClusterState, to: Level) {
         (pool.id, PoolStart { boot_counter: pool.boot_counter, incarnation: pool.incarnation })
     };
     let starts = state.pools().map(start).collect();
-    assert_eq!(state.apply(Command::RaiseLevel { to, starts }), Reply::Done);
+    assert_eq!(
+        state.apply(Command::Cluster(ClusterCommand::RaiseLevel { to, starts })),
+        Reply::Done
+    );
 }
 
 /// A cluster at the level of clones, in which "data" is volume 1 and has three replicas.
@@ -37,19 +44,19 @@ pub fn refusal_of(state: &mut ClusterState, command: Command) -> String {
     let before = state.clone();
     let refusal = refused(state.apply(command));
     assert_eq!(*state, before);
-    format!("{:?}: {refusal}", refusal.code())
+    format!("{:?}: {refusal}", refusal.code)
 }
 
 pub fn snapshot_of(volume: VolumeId, name: &str) -> Command {
     let (name, random) = (name.to_owned(), SnapshotId::from_bytes([0x55; 16]));
-    Command::CreateSnapshot(CreateSnapshot {
+    Command::Snapshot(SnapshotCommand::Create(CreateSnapshot {
         request: None,
         volume,
         name,
         random,
         created_at_ms: CREATED_AT_MS,
         absent: Vec::new(),
-    })
+    }))
 }
 
 pub fn asked(reply: Reply) -> Snapshot {
@@ -94,7 +101,7 @@ pub fn volume(state: &ClusterState, id: u8) -> Volume {
 /// Has the group of volume `id` do all that is open, at `sequence`.
 pub fn take(state: &mut ClusterState, id: u8, sequence: u64) {
     let report = all_taken(&volume(state, id), sequence);
-    assert_eq!(checked(state, Command::SnapshotsApplied(report)), Reply::Done);
+    assert_eq!(checked(state, Command::Snapshot(SnapshotCommand::Applied(report))), Reply::Done);
 }
 
 pub fn ready_snapshot(state: &mut ClusterState, id: u8, name: &str, sequence: u64) -> SnapshotId {
@@ -108,20 +115,20 @@ pub fn phase(state: &ClusterState, id: SnapshotId) -> Option<SnapshotPhase> {
 }
 
 pub fn delete(snapshot: SnapshotId) -> Command {
-    Command::DeleteSnapshot { snapshot, force: false }
+    Command::Snapshot(SnapshotCommand::Delete { snapshot, force: false })
 }
 
 pub fn delete_volume(id: u8) -> Command {
-    Command::DeleteVolume { volume: volume_id(id) }
+    Command::Volume(VolumeCommand::Delete { volume: volume_id(id) })
 }
 
 pub fn read(snapshot: SnapshotId, host: &str) -> Command {
-    Command::AcquireSnapshotLease {
+    Command::Lease(LeaseCommand::AcquireSnapshot {
         snapshot,
         host: host.to_owned(),
         at_ms: CREATED_AT_MS,
         seen_revision: None,
-    }
+    })
 }
 
 /// A clone named after its number, with the size and replicas of its source.
@@ -146,23 +153,29 @@ pub fn clone_of(source: Source, id: u8) -> CloneVolume {
 /// Makes the replicas of volume `id` that can be made, and forms its group.
 pub fn form(state: &mut ClusterState, id: u8) -> Volume {
     let new = volume(state, id);
-    for replica in new.replicas {
-        checked(state, Command::ReplicaReady { replica });
+    for replica in new.part.replicas {
+        checked(state, Command::Replica(ReplicaCommand::Ready { replica }));
     }
-    checked(state, Command::GroupFormed { group_id: new.group_id });
+    checked(state, Command::Replica(ReplicaCommand::GroupFormed { group_id: new.part.group_id }));
     volume(state, id)
 }
 
 pub fn ready_clone(state: &mut ClusterState, snapshot: SnapshotId, id: u8) -> Volume {
-    created(checked(state, Command::CloneVolume(clone_of(Source::Snapshot(snapshot), id))));
+    created(checked(
+        state,
+        Command::Snapshot(SnapshotCommand::CloneVolume(clone_of(Source::Snapshot(snapshot), id))),
+    ));
     form(state, id)
 }
 
 /// Has all pools confirm the removal of volume `id`.
 pub fn remove(state: &mut ClusterState, id: u8) {
-    let replicas: Vec<ReplicaId> = volume(state, id).replicas;
+    let replicas: Vec<ReplicaId> = volume(state, id).part.replicas;
     for replica in replicas {
-        assert_eq!(checked(state, Command::ReplicaRemoved { replica }), Reply::Done);
+        assert_eq!(
+            checked(state, Command::Replica(ReplicaCommand::Removed { replica })),
+            Reply::Done
+        );
     }
 }
 
@@ -188,7 +201,11 @@ pub fn rollback(id: u8, snapshot: SnapshotId, seen_rollbacks: u64) -> RollbackVo
 
 pub fn flatten(id: u8) -> Command {
     let volume = volume_id(id);
-    Command::FlattenVolume(FlattenVolume { volume, skip_damaged: false, adds_bytes: MIB })
+    Command::Snapshot(SnapshotCommand::FlattenVolume(FlattenVolume {
+        volume,
+        skip_damaged: false,
+        adds_bytes: MIB,
+    }))
 }
 
 /// Has the group of volume `id` end its open rewrite at `sequence`.
@@ -200,5 +217,5 @@ pub fn end_rewrite(state: &mut ClusterState, id: u8, sequence: u64) {
         flattened: known.rewrites.flattened.or(is_flatten.then_some(Sequence(sequence))),
     });
     let report = SnapshotsApplied { rewrites, ..all_taken(&known, sequence) };
-    assert_eq!(checked(state, Command::SnapshotsApplied(report)), Reply::Done);
+    assert_eq!(checked(state, Command::Snapshot(SnapshotCommand::Applied(report))), Reply::Done);
 }

@@ -1,0 +1,334 @@
+//! The life of a job: it is asked for, taken under an epoch, reported on, and ended.
+//!
+//! A worker's word counts only under the job's newest epoch. An open job keeps its snapshot. What
+//! is special about restores is in `restores.rs`.
+
+use ballast_block::{NodeId, PoolId, SnapshotId, VolumeId};
+
+use super::standby::{self, following, switching};
+use super::{
+    Ask, BackupError, Finish, Report, Take, named, orphans, restores, shortened, together,
+};
+use crate::commands::backups;
+use crate::error::Error;
+use crate::limits::{JOB_POOL_PERCENT_MAX, SERIES_JOBS_MAX};
+use crate::model::{
+    BackupWork, ClusterState, Edit, End, Holder, Id, Job, Last, Outcome, Pool, PoolState, Progress,
+    Series, Snapshot, Volume, Work,
+};
+
+/// Jobs that stay listed after their end: enough for whoever waits for one to see how it ended.
+const ENDED_JOBS_MAX: usize = 128;
+
+pub(super) fn nodes(numbers: &[u32]) -> Vec<NodeId> {
+    numbers.iter().copied().map(NodeId).collect()
+}
+
+pub(super) fn ask(state: &mut ClusterState, ask: Ask) -> Result<bool, Error> {
+    let Ask { mut job, absent, begins_anew } = ask;
+    if state.backups.job_of_request(job.id).is_some() || named::is_known(state, &job)? {
+        return Ok(false);
+    }
+    state.backups.repository(&job.repository)?;
+    if let Work::Backup(work) = job.what() {
+        let volume = volume_to_back_up(state, &job)?;
+        if !work.is_final
+            && volume.standby().is_some_and(|standby| standby.repository == job.repository)
+        {
+            volume.check_no_standby()?;
+        }
+        job = of_volume(job, volume);
+        job.series = if begins_anew { job.id } else { job.series };
+    }
+    let is_beside =
+        |other: &&Job| (&other.repository, other.series) == (&job.repository, job.series);
+    if state.backups.open().filter(is_beside).count() >= SERIES_JOBS_MAX {
+        return Err(BackupError::TooManyJobs { name: job.name }.into());
+    }
+    let restore = state.backups.open().filter(is_beside).find(|other| other.restore().is_some());
+    match (job.what(), restore) {
+        (Work::Restore(_), _) => unreachable!("a restore comes with its volume"),
+        (Work::Edit(work), Some(restore)) if work.edit() != Edit::Undelete => {
+            return Err(BackupError::BeingRestored { job: restore.number }.into());
+        }
+        (Work::Backup(BackupWork { snapshot: None, .. }), _) => {
+            cut(state, &mut job, &nodes(&absent))?;
+        }
+        _ => {}
+    }
+    let number = add(state, job);
+    named::add(state, number);
+    Ok(true)
+}
+
+fn volume_to_back_up<'a>(state: &'a ClusterState, job: &Job) -> Result<&'a Volume, Error> {
+    let Some(snapshot) = job.snapshot() else {
+        return state.usable(job.volume.unwrap_or_default().volume());
+    };
+    let (volume, snapshot) = state.listed(snapshot)?;
+    snapshot.check_ready()?;
+    Ok(volume)
+}
+
+/// Makes it a job for the volume's series. Its first has the volume's own id.
+pub(super) fn of_volume(job: Job, volume: &Volume) -> Job {
+    let known = volume.series().iter().find(|series| series.repository == job.repository);
+    let series = known.map_or(volume.id.0.into(), |series| series.id);
+    Job { series, volume: Some(volume.id.0.into()), name: volume.name.clone(), ..job }
+}
+
+/// Asks for the hidden snapshot of a backup, which the caller must hold before the command ends.
+fn cut(state: &mut ClusterState, job: &mut Job, absent: &[NodeId]) -> Result<(), Error> {
+    let id = job.volume.expect("a backup has a volume").volume();
+    let snapshot = state.draft_snapshot(id, job.id.snapshot(), job.asked_ms)?;
+    check_room(state, id, absent)?;
+    if let Some(Work::Backup(work)) = &mut job.work {
+        work.snapshot = Some(snapshot.id.0.into());
+    }
+    state.ask_group(snapshot);
+    Ok(())
+}
+
+/// Refuses if a pool of the volume is too full for a job's snapshot, unless its node is `absent`.
+pub(crate) fn check_room(
+    state: &ClusterState,
+    id: VolumeId,
+    absent: &[NodeId],
+) -> Result<(), Error> {
+    let volume = &state.volumes[&id];
+    let pools = state.replicas_of(volume.part.group_id).map(|replica| &state.pools[&replica.pool]);
+    if let Some(pool) =
+        pools.filter(|pool| !absent.contains(&pool.node)).find(|pool| is_too_full(pool))
+    {
+        let (volume, pool, node) = (volume.name.clone(), pool.id, pool.node);
+        return Err(BackupError::PoolTooFullForBackup { volume, pool, node }.into());
+    }
+    Ok(())
+}
+
+fn is_too_full(pool: &Pool) -> bool {
+    let percent = u128::from(pool.space.used_bytes) * 100;
+    let most = u128::from(pool.space.capacity_bytes) * u128::from(JOB_POOL_PERCENT_MAX);
+    pool.state != PoolState::Lost && percent >= most
+}
+
+/// Opens a job, and returns its number.
+pub(super) fn add(state: &mut ClusterState, job: Job) -> u64 {
+    state.backups.last_job += 1;
+    let number = state.backups.last_job;
+    job.snapshot().into_iter().for_each(|snapshot| hold(state, snapshot));
+    if let (Work::Backup(_), Some(volume)) = (job.what(), job.volume) {
+        orphans::keep(state, volume.volume(), |series| {
+            series.repository == job.repository && series.id != job.series
+        });
+        // A volume that had lost the record of its first series continues it.
+        state.backups.orphans.remove(&(job.repository.clone(), job.series));
+        let volume = state.volumes.get_mut(&volume.volume()).expect("the caller found it");
+        let all = &mut volume.backups.get_or_insert_default().series;
+        if !all
+            .iter()
+            .any(|series| (&series.repository, series.id) == (&job.repository, job.series))
+        {
+            all.retain(|series| series.repository != job.repository);
+            let (repository, id, visited_ms) = (job.repository.clone(), job.series, job.asked_ms);
+            all.push(Series { repository, id, visited_ms, ..Series::default() });
+        }
+    }
+    state.backups.open.insert(number, Job { number, ..job });
+    number
+}
+
+fn hold(state: &mut ClusterState, id: SnapshotId) {
+    let (_, snapshot) = state.snapshot(id).expect("the caller found it");
+    state.put_snapshot(Snapshot { jobs: snapshot.jobs + 1, ..snapshot.clone() });
+}
+
+pub(super) fn take(state: &mut ClusterState, take: Take) -> bool {
+    let is_meant = |job: &&Job| (job.number, job.heard_at) == (take.job, take.heard_at);
+    let Some(mut job) = backups::due(state).find(is_meant).cloned() else { return false };
+    let epoch = state.revision + 1;
+    if let Work::Backup(BackupWork { snapshot: None, .. }) = job.what() {
+        if let Err(error) = cut(state, &mut job, &nodes(&take.absent)) {
+            fail(state, job.number, &error.to_string());
+            return true;
+        }
+        hold(state, job.snapshot().expect("it was just cut"));
+    }
+    if job.fills() {
+        restores::lease(state, &job, take.at_ms);
+    }
+    (job.holder, job.heard_at) = (Some(Holder { epoch, ..take.holder }), Some(epoch));
+    job.begun_ms.get_or_insert(take.at_ms);
+    state.backups.open.insert(job.number, job);
+    true
+}
+
+pub(super) fn report(state: &mut ClusterState, report: Report) -> bool {
+    let Report { job, epoch, progress, gives_up } = report;
+    let Some(job) = state.backups.open.get_mut(&job).filter(|job| job.is_held_under(epoch)) else {
+        return false;
+    };
+    // A worker that waits for the store again has not shown that the problem is over.
+    if progress.position > job.progress.position {
+        job.problem.clear();
+    }
+    (job.progress, job.heard_at) = (bounded(progress), Some(state.revision + 1));
+    if let Some(problem) = gives_up {
+        job.heard_at.take_if(|_| problem.is_empty());
+        (job.holder, job.problem) = (None, shortened(&problem));
+    }
+    true
+}
+
+fn bounded(progress: Progress) -> Progress {
+    Progress { note: shortened(&progress.note), ..progress }
+}
+
+pub(super) fn finish(state: &mut ClusterState, mut finish: Finish) -> Result<bool, Error> {
+    let is_meant = |job: &&Job| finish.epoch.is_none_or(|epoch| job.is_held_under(epoch));
+    let Some(job) = state.backups.open.get(&finish.job).filter(is_meant) else { return Ok(false) };
+    if finish.end.outcome() == Outcome::Cancelled
+        && job.restore().is_some_and(|restore| restore.is_in_doubt)
+    {
+        return Err(BackupError::JobInDoubt { job: job.number }.into());
+    }
+    following::judge(state, job, &mut finish);
+    switching::judge(state, job, &mut finish);
+    end(state, finish);
+    Ok(true)
+}
+
+pub(super) fn cancel(state: &mut ClusterState, job: u64, problem: &str) {
+    let end = End { outcome: Outcome::Cancelled.into(), ..End::default() };
+    self::end(state, Finish { job, end, problem: problem.to_owned(), ..Finish::default() });
+}
+
+pub(crate) fn fail(state: &mut ClusterState, job: u64, problem: &str) {
+    let end = End { outcome: Outcome::Failed.into(), ..End::default() };
+    self::end(state, Finish { job, end, problem: problem.to_owned(), ..Finish::default() });
+}
+
+/// Ends the open jobs that are `such`, and returns whether there were any.
+pub(super) fn fail_all(
+    state: &mut ClusterState,
+    problem: &str,
+    such: impl Fn(&ClusterState, &Job) -> bool,
+) -> bool {
+    let numbers =
+        Vec::from_iter(state.backups.open().filter(|job| such(state, job)).map(|job| job.number));
+    numbers.iter().for_each(|&job| fail(state, job, problem));
+    !numbers.is_empty()
+}
+
+pub(super) fn end(state: &mut ClusterState, finish: Finish) {
+    let mut job = state.backups.open.remove(&finish.job).expect("the caller found it");
+    job.progress = finish.progress.clone().map_or(job.progress, bounded);
+    (job.end, job.problem) = (Some(finish.end), shortened(&finish.problem));
+    named::note_end(state, &job);
+    match job.what() {
+        Work::Restore(_) => restores::end(state, &job),
+        Work::Follow(work) => following::end(state, &job, work),
+        Work::Promote(_) => switching::end(state, &job),
+        Work::Backup(_) | Work::Edit(_) | Work::Check(_) => {
+            if let Some(series) = series_of(state, job.volume.map(Id::volume), &job) {
+                note_end(series, &job, &finish);
+                restores::test_if_due(state, &job, &nodes(&finish.absent));
+            }
+        }
+    }
+    if finish.is_series_over {
+        state.backups.orphans.remove(&(job.repository.clone(), job.series));
+    }
+    if let Some(work) = finish.check.filter(|_| job.fills()) {
+        restores::have_checked(state, &job, work);
+    }
+    together::note_end(state, &job);
+    // Last: the entry that deletes the snapshot must find that the series needs its bookmark.
+    if let Some((_, snapshot)) = job.snapshot().and_then(|id| state.snapshot(id)) {
+        state.keep_if_needed(Snapshot { jobs: snapshot.jobs - 1, ..snapshot.clone() });
+    }
+    if let Some(Work::Edit(work)) = &mut job.work {
+        // Thousands of them in each ended job would fill the state.
+        work.backups = Vec::new();
+    }
+    let ended = &mut *state.backups.ended;
+    ended.push(job);
+    ended.drain(..ended.len().saturating_sub(ENDED_JOBS_MAX));
+}
+
+/// The record of the job's series, if it is an orphan or that volume has one.
+pub(super) fn series_of<'a>(
+    state: &'a mut ClusterState,
+    volume: Option<VolumeId>,
+    job: &Job,
+) -> Option<&'a mut Series> {
+    if let Some(orphan) = state.backups.orphans.get_mut(&(job.repository.clone(), job.series)) {
+        return Some(&mut orphan.series);
+    }
+    let all = &mut state.volumes.get_mut(&volume?)?.backups.as_mut()?.series;
+    all.iter_mut().find(|series| (&series.repository, series.id) == (&job.repository, job.series))
+}
+
+fn note_end(series: &mut Series, job: &Job, finish: &Finish) {
+    series.found = finish.found.unwrap_or(series.found);
+    series.visited_ms = finish.end.at_ms.unwrap_or(series.visited_ms);
+    let Work::Backup(work) = job.what() else { return };
+    if finish.end.outcome() != Outcome::Cancelled {
+        series.problem.clone_from(&job.problem);
+    }
+    series.is_taken_over |= finish.is_taken_over;
+    if let Some((backup, snapshot)) = finish.end.backup.zip(work.snapshot) {
+        series.last = Some(Last { backup, snapshot });
+        (series.takes_over, series.is_taken_over) = (false, false);
+    }
+}
+
+/// Ends the jobs that take space on a pool which is nearly full. Returns whether there were any.
+pub(crate) fn make_room(state: &mut ClusterState, pool: PoolId) -> bool {
+    let Some(Pool { node, .. }) = state.pool(pool).filter(|pool| is_too_full(pool)) else {
+        return false;
+    };
+    let problem = format!(
+        "pool {pool} of node {} has become {JOB_POOL_PERCENT_MAX}% full, so the job gave up the \
+         space that it held: free some",
+        node.0
+    );
+    fail_all(state, &problem, |state, job| {
+        let held = job.snapshot().and_then(|id| state.snapshot(id));
+        let of_snapshot = held
+            .filter(|(_, snapshot)| !snapshot.is_listed() && snapshot.clones == 0)
+            .map(|held| held.0);
+        let scratch = job.restore().and_then(|restore| restore.tested_by).and(job.volume);
+        let mut volumes =
+            of_snapshot.into_iter().chain(scratch.and_then(|id| state.volume(id.volume())));
+        volumes.any(|volume| {
+            state.replicas_of(volume.part.group_id).any(|replica| replica.pool == pool)
+        })
+    })
+}
+
+/// Ends the jobs that need a snapshot which its volume no longer has.
+pub(crate) fn note_lost(state: &mut ClusterState, snapshot: SnapshotId) {
+    fail_all(state, "a recovery has lost its snapshot", |_, job| job.snapshot() == Some(snapshot));
+}
+
+/// Ends the open jobs, because the lost log may have. A restore may have given its volume to hosts
+/// there, so it is neither repeated nor undone.
+pub(crate) fn recover(state: &mut ClusterState, skipped: u64) {
+    // That log may have made a standby's result its only whole snapshot, so failing must spare it.
+    for number in Vec::from_iter(state.backups.open.keys().copied()) {
+        let job = state.backups.open.get_mut(&number).expect("it was found");
+        if let Some(Work::Follow(work)) = &mut job.work {
+            work.result = None;
+        }
+    }
+    let is_kept = |job: &Job| job.restore().is_some_and(|restore| restore.tested_by.is_none());
+    fail_all(state, "the cluster was recovered: ask again", |_, job| !is_kept(job));
+    for number in Vec::from_iter(state.backups.open.keys().copied()) {
+        restores::doubt(state, number);
+    }
+    standby::doubt_all(state);
+    if !state.backups.repositories.is_empty() {
+        state.backups.last_job += skipped;
+    }
+}

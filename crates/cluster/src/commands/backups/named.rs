@@ -1,0 +1,114 @@
+//! Backups that a caller knows by a name and a handle, as CSI knows snapshots.
+//!
+//! Such a caller asks again by name, and keeps the first handle. So the outcome stays until the
+//! backup is deleted: a second cut would be shown as ready under a handle that names nothing.
+
+use prost::Message;
+
+use super::{Ask, BackupError, Finish, jobs, shortened};
+use crate::commands::snapshots::check_snapshot_name;
+use crate::error::Error;
+use crate::model::{
+    ClusterState, Edit, EditWork, End, Handle, Id, Job, NamedBackup, Outcome, Series, Snapshot,
+    Work,
+};
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Release {
+    #[prost(message, required, tag = "1")]
+    pub handle: Handle,
+    /// Of the job that deletes it.
+    #[prost(message, required, tag = "2")]
+    pub job: Id,
+    #[prost(uint64, tag = "3")]
+    pub at_ms: u64,
+}
+
+impl NamedBackup {
+    /// With what its job and its snapshot say, while those are there.
+    pub fn now(&self, state: &ClusterState) -> Self {
+        match state.backups.open.get(&self.job) {
+            Some(job) => self.with(job, job.snapshot().and_then(|id| Some(state.snapshot(id)?.1))),
+            None => self.clone(),
+        }
+    }
+
+    fn with(&self, job: &Job, snapshot: Option<&Snapshot>) -> Self {
+        Self {
+            outcome: job.end.map(|end| end.outcome),
+            problem: job.problem.clone(),
+            time_ms: snapshot.map_or(0, |snapshot| snapshot.created_at_ms),
+            size_bytes: snapshot.map_or(0, |snapshot| snapshot.size_bytes),
+            was_begun: job.begun_ms.is_some(),
+            ..self.clone()
+        }
+    }
+
+    /// Refuses unless a request for that volume and repository means this backup.
+    pub fn check_same(&self, volume: Id, repository: Id) -> Result<(), Error> {
+        match (self.volume, self.handle.repository) == (volume, repository) {
+            true => Ok(()),
+            false => Err(BackupError::BackupNameTaken(shortened(&self.name)).into()),
+        }
+    }
+}
+
+fn name_of(job: &Job) -> Option<&String> {
+    if let Work::Backup(work) = job.what() { work.name.as_ref() } else { None }
+}
+
+/// Whether the job asks for a named backup that was asked for before.
+pub(super) fn is_known(state: &ClusterState, job: &Job) -> Result<bool, Error> {
+    let Some(name) = name_of(job) else { return Ok(false) };
+    check_snapshot_name(name)?;
+    let Some(known) = state.backups.named.get(name) else { return Ok(false) };
+    known.check_same(job.volume.unwrap_or_default(), state.backups.repository(&job.repository)?)?;
+    Ok(true)
+}
+
+/// Notes a new job, which has its snapshot.
+pub(super) fn add(state: &mut ClusterState, number: u64) {
+    let job = &state.backups.open[&number];
+    let Some((name, snapshot)) = name_of(job).cloned().zip(job.snapshot()) else { return };
+    let repository = state.backups.repositories[&job.repository];
+    let handle = Handle { repository, series: job.series, snapshot: snapshot.0.into() };
+    let volume = job.volume.unwrap_or_default();
+    let named = NamedBackup { name, handle, volume, job: number, ..NamedBackup::default() };
+    state.backups.named.insert(named.name.clone(), named);
+}
+
+pub(super) fn note_end(state: &mut ClusterState, job: &Job) {
+    let Some(known) = name_of(job).and_then(|name| state.backups.named.get(name)) else { return };
+    let named = known.with(job, job.snapshot().and_then(|id| Some(state.snapshot(id)?.1)));
+    state.backups.named.insert(named.name.clone(), named);
+}
+
+/// The deletion goes by the snapshot: a cancelled job's worker may have committed the backup.
+pub(super) fn release(state: &mut ClusterState, release: &Release) -> Result<bool, Error> {
+    let Release { handle, job: id, at_ms } = *release;
+    let Some(named) = state.backups.named_by(handle).map(|backup| backup.now(state)) else {
+        return Ok(false);
+    };
+    let is_its = |series: &Series| series.id == handle.series;
+    let is_given_up = state.volume(named.volume.volume()).is_some_and(|volume| {
+        volume.series().iter().any(is_its) && !volume.own_series().any(is_its)
+    });
+    // A repository that was forgotten keeps all that it has, and so does another site's series.
+    let repository = state.backups.repository_by(handle.repository);
+    let repository = repository.filter(|_| named.was_begun && !is_given_up);
+    if let Some(repository) = repository.map(str::to_owned) {
+        let (edit, snapshots) = (Edit::Delete.into(), vec![handle.snapshot]);
+        let work = Some(Work::Edit(EditWork { backups: Vec::new(), edit, snapshots }));
+        let volume = state.volume(named.volume.volume());
+        let name = volume.map_or(&named.name, |volume| &volume.name).clone();
+        let (series, volume) = (handle.series, Some(named.volume));
+        let job =
+            Job { id, repository, series, volume, name, work, asked_ms: at_ms, ..Job::default() };
+        jobs::ask(state, Ask { job, ..Default::default() })?;
+    }
+    let end = End { outcome: Outcome::Cancelled.into(), at_ms: Some(at_ms), backup: None };
+    let problem = "its backup was deleted".to_owned();
+    jobs::finish(state, Finish { job: named.job, end, problem, ..Finish::default() })?;
+    state.backups.named.remove(&named.name);
+    Ok(true)
+}

@@ -1,0 +1,296 @@
+//! Restores: a new volume that only its job may write, until that has ended.
+//!
+//! A restore that fails takes its volume with it, so no host ever gets half of a backup. A restore
+//! test fills a scratch volume, which goes in any case.
+
+use ballast_block::{Epoch, Feature, Level, NodeId, VolumeId};
+
+use super::standby::following;
+use super::{BackupError, Finish, jobs, schedules};
+use crate::commands::snapshots::SnapshotError;
+use crate::commands::volumes::{self, CreateVolume};
+use crate::commands::{Apply, Effect, backups, placement, requests};
+use crate::error::Error;
+use crate::limits::SNAPSHOT_POOL_PERCENT_MAX;
+use crate::model::{
+    CheckWork, ClusterState, Content, Edit, End, FollowWork, Id, Job, Lease, LeaseMode, LeaseOwner,
+    Outcome, Profile, Replica, ReplicaState, RestoreTest, RestoreWork, Series, Standby, Volume,
+    VolumeBackups, VolumePhase, Work,
+};
+use crate::stored::{StateProblem, Stored};
+
+/// The host of a restore's lease.
+pub(super) const HOST: &str = "backup-worker";
+
+/// Creates a volume, and the job that fills it from a backup. Returns the volume.
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+#[stored(within = 51, after_load = RestoreVolume::check_work)]
+pub struct RestoreVolume {
+    #[stored(1, message)]
+    pub create: CreateVolume,
+    /// A restore, or a standby's first job. Apply fills in the volume.
+    #[stored(2, message)]
+    pub job: Job,
+    /// The backup as it was asked for, to recognise a repeated request.
+    #[stored(3, string)]
+    pub asked: String,
+    /// For a standby: [`Standby::max_age_seconds`].
+    #[stored(4, uint64)]
+    pub max_age_seconds: u64,
+    /// See [`crate::requests`].
+    #[stored(5, message)]
+    pub request: Option<Id>,
+}
+
+impl RestoreVolume {
+    fn check_work(self) -> Result<Self, StateProblem> {
+        let is_restore = matches!(self.job.work, Some(Work::Restore(_) | Work::Follow(_)));
+        is_restore.then_some(self).ok_or(StateProblem::JobMismatch)
+    }
+}
+
+pub(crate) fn begin(state: &mut ClusterState, command: RestoreVolume) -> Result<Effect, Error> {
+    let RestoreVolume { create, job, asked, max_age_seconds, request } = command;
+    if let Some(volume) = state.volume_by_name(&create.name) {
+        check_same(volume, Some(&asked))?;
+        check_request(volume, request)?;
+        return Ok(Effect::volume(volume, false));
+    }
+    // A late repetition must not make the volume again after its job has failed.
+    if let Some(earlier) = state.backups.job_of_request(job.id) {
+        let (job, problem) = (earlier.number, earlier.problem.clone());
+        return Err(BackupError::RestoreEnded { job, problem }.into());
+    }
+    state.backups.repository(&job.repository)?;
+    let backup =
+        job.restore().map(|restore| restore.backup).or(job.follow().map(|follow| follow.backup));
+    let backup = backup.expect("decoding has checked it");
+    let deletes_it = |job: &&Job| matches!(job.what(), Work::Edit(job) if job.edit() != Edit::Undelete && job.backups.contains(&backup));
+    if let Some(deletion) = state.backups.open().find(deletes_it) {
+        return Err(BackupError::BackupBeingDeleted { job: deletion.number }.into());
+    }
+    let (id, name) = (create.volume, create.name.clone());
+    state.create_volume(create)?;
+    let mut backups = VolumeBackups {
+        restored_from: asked,
+        restored_number: backup.number,
+        request,
+        ..Default::default()
+    };
+    let first = job.follow().cloned();
+    if first.is_some() {
+        // The standby keeps the record of the series from now on.
+        state.backups.orphans.remove(&(job.repository.clone(), job.series));
+        let repository = job.repository.clone();
+        backups.series.push(Series { repository, id: job.series, ..Series::default() });
+        let repository = job.repository.clone();
+        backups.standby = Some(Standby { repository, max_age_seconds, ..Standby::default() });
+    } else {
+        backups.restoring =
+            Some(jobs::add(state, Job { volume: Some(id.0.into()), name, ..job.clone() }));
+    }
+    state.volumes.get_mut(&id).expect("it was made").backups = Some(Box::new(backups));
+    if let Some(work) = first {
+        let (base, begun, result) = Default::default();
+        following::add(state, id, job, FollowWork { is_first: true, base, begun, result, ..work });
+    }
+    Ok(Effect::volume(&state.volumes[&id], true))
+}
+
+/// Refuses unless an existing volume was made from that backup, or from none.
+pub fn check_same(volume: &Volume, asked: Option<&str>) -> Result<(), Error> {
+    let from = volume
+        .backups
+        .as_ref()
+        .map(|backups| &*backups.restored_from)
+        .filter(|origin| !origin.is_empty());
+    if from == asked {
+        return Ok(());
+    }
+    let made =
+        from.map_or("it is from no backup".to_owned(), |origin| format!("it is from {origin}"));
+    Err(SnapshotError::VolumeSourceDiffers { name: volume.name.clone(), made }.into())
+}
+
+/// Refuses if another request has restored an existing volume: the same words may mean a newer
+/// backup by now.
+pub fn check_request(volume: &Volume, request: Option<Id>) -> Result<(), Error> {
+    let made_by = volume.backups.as_ref().and_then(|backups| backups.request);
+    requests::check_repeat("volume", &volume.name, made_by, request)
+}
+
+/// Whether a worker may have a job that fills a volume.
+pub(super) fn can_begin(state: &ClusterState, job: &Job) -> bool {
+    let volume = || state.volume(job.volume?.volume());
+    job.restore().is_none_or(|restore| !restore.is_in_doubt)
+        && volume().is_some_and(|volume| volume.phase == VolumePhase::Ready)
+}
+
+fn volume_of<'a>(state: &'a mut ClusterState, job: &Job) -> &'a mut Volume {
+    let volume = job.volume.and_then(|id| state.volumes.get_mut(&id.volume()));
+    volume.expect("a restore's volume stays until it has ended")
+}
+
+/// Fences the job's earlier workers.
+pub(super) fn lease(state: &mut ClusterState, job: &Job, acquired_at_ms: u64) {
+    let epoch = Epoch::new(state.revision + 1).expect("one was added");
+    let (host, mode, reason) = (HOST.to_owned(), LeaseMode::SingleNodeWriter, String::new());
+    let owner = LeaseOwner::Nobody.at(state.level);
+    let volume = volume_of(state, job);
+    volume.leases =
+        vec![Lease { host, mode, read_only: false, epoch, acquired_at_ms, reason, owner }];
+    volume.last_epoch = Some(epoch);
+    volume.lease_revision += 1;
+}
+
+pub(super) fn release(volume: &mut Volume) {
+    volume.lease_revision += u64::from(volume.leases.pop().is_some());
+}
+
+pub(super) fn doubt(state: &mut ClusterState, number: u64) {
+    let job = state.backups.open.get_mut(&number).expect("the caller found it");
+    if let Some(Work::Restore(work)) = &mut job.work {
+        (work.is_in_doubt, job.holder) = (true, None);
+    }
+    let job = job.clone();
+    release(volume_of(state, &job));
+}
+
+/// Gives the volume of a job that has ended to its users, or removes it.
+pub(super) fn end(state: &mut ClusterState, job: &Job) {
+    let (end, volume) = (job.end.expect("it has ended"), volume_of(state, job));
+    release(volume);
+    volume.backups.as_mut().expect("it was restoring").restoring = None;
+    let (id, tested_by) = (volume.id, job.restore().and_then(|restore| restore.tested_by));
+    if tested_by.is_some() || !matches!(end.outcome(), Outcome::Done | Outcome::Damaged) {
+        state.begin_removal(id);
+    }
+    let source =
+        tested_by.and_then(|id| state.snapshot(id.snapshot())).map(|(volume, _)| volume.id);
+    // Only a worker's verdict says anything of the backup, and only that has a time.
+    if let Some(at_ms) = end.at_ms.filter(|_| end.outcome() != Outcome::Cancelled)
+        && let Some(series) = jobs::series_of(state, source, job)
+    {
+        let seconds = at_ms.saturating_sub(job.begun_ms.unwrap_or(at_ms)) / 1000;
+        series.test = Some(RestoreTest { at_ms, seconds, problem: job.problem.clone() });
+    }
+}
+
+/// A restore writes no catalog. So if the series is this cluster's, a check marks what it has
+/// found, and the next backup does not build on that.
+pub(super) fn have_checked(state: &mut ClusterState, restore: &Job, work: CheckWork) {
+    let is_its =
+        |repository: &String, series| (repository, series) == (&restore.repository, restore.series);
+    let work = Some(Work::Check(work));
+    if state.backups.open().any(|job| is_its(&job.repository, job.series) && job.work == work) {
+        return;
+    }
+    let owner = state
+        .volumes()
+        .find(|volume| volume.own_series().any(|series| is_its(&series.repository, series.id)));
+    let (id, repository) = (schedules::derive(restore.id, "check"), restore.repository.clone());
+    let asked_ms = restore.end.and_then(|end| end.at_ms).unwrap_or(restore.asked_ms);
+    if let Some(job) = owner.map(|volume| {
+        jobs::of_volume(Job { id, repository, work, asked_ms, ..Job::default() }, volume)
+    }) {
+        jobs::add(state, job);
+    }
+}
+
+/// Ends the restore of a volume that its user deletes, which removes it. `false` if it has none.
+pub(crate) fn cancel(state: &mut ClusterState, volume: VolumeId) -> Result<bool, Error> {
+    let Some(job) = state.volume(volume).and_then(|volume| volume.backups.as_ref()?.restoring)
+    else {
+        return Ok(false);
+    };
+    let end = End { outcome: Outcome::Cancelled.into(), ..End::default() };
+    let problem = "its volume was deleted".to_owned();
+    jobs::finish(state, Finish { job, end, problem, ..Finish::default() })
+}
+
+/// Ends the restores whose volumes have no replica left, and so will never have a leader.
+pub(crate) fn note_lost_pool(state: &mut ClusterState) {
+    jobs::fail_all(state, "the pools of its volume are lost", |state, job| {
+        let volume = job.restore().and(job.volume).and_then(|id| state.volume(id.volume()));
+        let is_lost = |replica: &Replica| {
+            !matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready)
+        };
+        volume.is_some_and(|volume| state.replicas_of(volume.part.group_id).all(is_lost))
+    });
+}
+
+/// Follows a schedule's backup with a restore test, if the last one is old enough or has failed.
+pub(super) fn test_if_due(state: &mut ClusterState, backup: &Job, absent: &[NodeId]) {
+    let Some((at_ms, test)) = due_test(state, backup) else { return };
+    let begun = scratch_for(state, test, absent).and_then(|command| begin(state, command));
+    let source = backup.volume.map(Id::volume);
+    if let (Err(error), Some(series)) = (begun, jobs::series_of(state, source, backup)) {
+        let problem = backups::shortened(&format!("no scratch volume could be made: {error}"));
+        series.test = Some(RestoreTest { at_ms, seconds: 0, problem });
+    }
+}
+
+fn due_test(state: &ClusterState, backup: &Job) -> Option<(u64, Job)> {
+    let (Work::Backup(work), end) = (backup.what(), backup.end?) else { return None };
+    let period_ms = state.backups.schedules.get(&work.schedule)?.test_seconds? * 1000;
+    let (volume, snapshot) = state.snapshot(backup.snapshot()?)?;
+    let last = volume.backups.as_ref()?.series_in(&backup.repository)?.test.as_ref();
+    let at_ms = end.at_ms.filter(|_| end.outcome() == Outcome::Done)?;
+    let is_recent =
+        |test: &RestoreTest| test.problem.is_empty() && test.at_ms.abs_diff(at_ms) < period_ms;
+    let is_running = |job: &Job| job.series == backup.series && job.restore().is_some();
+    if last.is_some_and(is_recent) || state.backups.open().any(is_running) {
+        return None;
+    }
+    let work = RestoreWork {
+        backup: end.backup?,
+        content: Content::of(&snapshot.content),
+        tested_by: work.snapshot,
+        ..RestoreWork::default()
+    };
+    let (id, repository) = (schedules::derive(backup.id, "test"), backup.repository.clone());
+    let (work, series) = (Some(Work::Restore(work)), backup.series);
+    Some((at_ms, Job { id, repository, series, work, asked_ms: at_ms, ..Job::default() }))
+}
+
+/// A volume of one replica, on a pool that it would not fill.
+fn scratch_for(state: &ClusterState, job: Job, absent: &[NodeId]) -> Result<RestoreVolume, Error> {
+    let (source, snapshot) = job.snapshot().and_then(|id| state.snapshot(id)).expect("it is held");
+    let create = CreateVolume {
+        volume: job.id.volume(),
+        name: format!("restore-test-{}", &job.id.uuid().simple().to_string()[..12]),
+        size_bytes: snapshot.size_bytes,
+        replicas: 1,
+        created_at_ms: job.asked_ms,
+        preferred: Vec::new(),
+        absent: absent.to_vec(),
+        disks: None,
+        key: source.encryption.as_ref().map(|encryption| encryption.key.clone()),
+        profile: Profile::default(),
+    };
+    volumes::check_create_volume(&create)?;
+    for (_, pool) in placement::choose(state, &create)?.1 {
+        let space = state.pools[&pool].space;
+        if space.used_bytes + snapshot.data_bytes
+            > space.capacity_bytes / 100 * SNAPSHOT_POOL_PERCENT_MAX
+        {
+            return Err(BackupError::NoRoomForRestoreTest { bytes: snapshot.data_bytes }.into());
+        }
+    }
+    let asked = format!("{}/{}", job.repository, source.name);
+    Ok(RestoreVolume { create, job, asked, max_age_seconds: 0, request: None })
+}
+
+impl Apply for RestoreVolume {
+    fn name(&self) -> &'static str {
+        "restore-volume"
+    }
+
+    fn level(&self) -> Level {
+        self.request.map_or(Feature::Backups, |_| Feature::RequestIds).since()
+    }
+
+    fn apply(self, state: &mut ClusterState) -> Result<Effect, Error> {
+        begin(state, self)
+    }
+}

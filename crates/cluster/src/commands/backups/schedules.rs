@@ -1,0 +1,283 @@
+//! Schedules: which volumes they are for, what a run does, and what is overdue.
+//!
+//! Apply knows no time. The cluster group's leader proposes each run against the schedule's
+//! revision, so a time fires once, whoever leads and whatever its clock says.
+
+use std::collections::BTreeSet;
+
+use ballast_block::limits::NAME_BYTES_MAX;
+use ballast_block::{SnapshotId, VolumeId};
+use sha2::{Digest, Sha256};
+
+use super::calendar::{self, Calendar};
+use super::{BackupError, Run, Seen, SetSchedule, jobs, together};
+use crate::commands::backups;
+use crate::error::Error;
+use crate::limits::{
+    SCHEDULE_NAME_BYTES_MAX, SCHEDULED_SNAPSHOTS_MAX, SCHEDULES_MAX, VOLUME_SCHEDULES_MAX,
+};
+use crate::model::{
+    BackupWork, ClusterState, Id, Job, Listing, Schedule, Snapshot, Volume, VolumePhase, Work,
+    is_name,
+};
+
+pub fn check_name(name: &str) -> Result<(), Error> {
+    match is_name(name) && name.len() <= SCHEDULE_NAME_BYTES_MAX {
+        true => Ok(()),
+        false => Err(BackupError::ScheduleNameInvalid(backups::shortened(name)).into()),
+    }
+}
+
+/// Checks the schedules that a volume is to have. They need not exist yet.
+pub fn check_names(volume: &str, names: &BTreeSet<String>) -> Result<(), Error> {
+    if names.len() > VOLUME_SCHEDULES_MAX {
+        return Err(BackupError::TooManySchedulesOfVolume(volume.to_owned()).into());
+    }
+    names.iter().try_for_each(|name| check_name(name))
+}
+
+pub fn find<'a>(state: &'a ClusterState, name: &str) -> Result<&'a Schedule, Error> {
+    let found = state.backups.schedules.get(name);
+    found.ok_or_else(|| BackupError::UnknownSchedule(backups::shortened(name)).into())
+}
+
+impl Schedule {
+    /// Whether its runs include that volume.
+    pub fn is_for(&self, volume: &Volume) -> bool {
+        let is_usable = volume.is_live() && volume.phase_for_users() == VolumePhase::Ready;
+        let is_usable = is_usable && volume.standby().is_none();
+        is_usable && (self.is_for_all || volume.profile.schedules.contains(&self.name))
+    }
+
+    /// How a command names it.
+    pub fn seen(&self) -> Seen {
+        Seen { name: self.name.clone(), revision: self.revision }
+    }
+
+    /// Its times; `None` if this machine lacks its time zone.
+    pub fn calendar(&self) -> Option<Calendar> {
+        Calendar::new(&self.cron, &self.zone).ok()
+    }
+}
+
+/// The proposer has checked the times: apply must not depend on a library's tables.
+pub(super) fn set(state: &mut ClusterState, command: SetSchedule) -> Result<bool, Error> {
+    let SetSchedule { mut schedule, joining, leaving } = command;
+    let name = schedule.name.clone();
+    check_name(&name)?;
+    let before = state.backups.schedules.get(&name);
+    if before.map_or(0, |schedule| schedule.revision) != schedule.revision {
+        return Err(BackupError::ScheduleMovedOn(name).into());
+    }
+    if let Some(together) = &mut schedule.together {
+        // Its runs change that without a new revision.
+        *together = before.and_then(|schedule| schedule.together.clone()).unwrap_or_default();
+    }
+    if before.is_none() && state.backups.schedules.len() >= SCHEDULES_MAX {
+        return Err(BackupError::TooManySchedules.into());
+    }
+    match &schedule.repository {
+        Some(repository) => drop(state.backups.repository(repository)?),
+        None if schedule.keep.most() > SCHEDULED_SNAPSHOTS_MAX => {
+            return Err(BackupError::KeepsTooManySnapshots.into());
+        }
+        None => {}
+    }
+    for id in &joining {
+        let volume = state.usable(id.volume())?;
+        let names = volume.profile.schedules.iter().chain([&name]).cloned().collect();
+        check_names(&volume.name, &names)?;
+    }
+    for (id, joins) in
+        joining.iter().map(|id| (id, true)).chain(leaving.iter().map(|id| (id, false)))
+    {
+        let Some(volume) = state.volumes.get_mut(&id.volume()) else { continue };
+        match joins {
+            true => volume.profile.schedules.insert(name.clone()),
+            false => volume.profile.schedules.remove(&name),
+        };
+    }
+    if let Some(mut together) = schedule.together.take() {
+        let stays = |volume: &Volume| !schedule.is_for_all && schedule.is_for(volume);
+        together.members.retain(|id| state.volume(id.volume()).is_some_and(stays));
+        schedule.together = Some(together);
+    }
+    schedule.revision = state.revision + 1;
+    state.backups.schedules.insert(name, schedule);
+    Ok(true)
+}
+
+/// Volumes may name a schedule that does not exist, whose revision is 0.
+pub(super) fn delete(state: &mut ClusterState, seen: &Seen) -> Result<bool, Error> {
+    match state.backups.schedules.get(&seen.name) {
+        None if seen.revision != 0 => return Ok(false),
+        Some(schedule) if schedule.seen() != *seen => {
+            return Err(BackupError::ScheduleMovedOn(schedule.name.clone()).into());
+        }
+        _ => {}
+    }
+    let names_it = |volume: &&Volume| volume.profile.schedules.contains(&seen.name);
+    let members = Vec::from_iter(state.volumes().filter(names_it).map(|volume| volume.id));
+    for id in &members {
+        state.volumes.get_mut(id).expect("it was found").profile.schedules.remove(&seen.name);
+    }
+    let existed = seen.revision != 0 && state.backups.schedules.remove(&seen.name).is_some();
+    Ok(existed || !members.is_empty())
+}
+
+pub(super) fn run(state: &mut ClusterState, run: &Run) -> bool {
+    let known = state.backups.schedules.get(&run.schedule.name);
+    let Some(mut schedule) = known.filter(|schedule| schedule.seen() == run.schedule).cloned()
+    else {
+        return false;
+    };
+    if run.at_ms.is_some() && schedule.together.is_some() {
+        together::run(state, &mut schedule);
+    } else if let Some(at_ms) = run.at_ms {
+        let volumes = Vec::from_iter(
+            state.volumes().filter(|volume| schedule.is_for(volume)).map(|volume| volume.id),
+        );
+        let problems = match &schedule.repository {
+            _ if !run.no_room.is_empty() => vec![run.no_room.clone()],
+            Some(repository) => ask_for_backups(state, (run, at_ms), repository, &volumes),
+            None => cut_snapshots(state, (run, at_ms), &volumes),
+        };
+        schedule.problem = backups::shortened(&match &problems[..] {
+            [] => String::new(),
+            [one] => one.clone(),
+            [first, more @ ..] => format!("{first} (and {} more volumes)", more.len()),
+        });
+    }
+    (schedule.done_ms, schedule.revision) = (run.done_ms, state.revision + 1);
+    state.backups.schedules.insert(schedule.name.clone(), schedule);
+    true
+}
+
+/// Another random id from a random one, the same on every replica.
+pub(crate) fn derive(random: Id, purpose: &str) -> Id {
+    let sum = Sha256::new().chain_update(random.uuid()).chain_update(purpose).finalize();
+    VolumeId::from_random(*sum.first_chunk().expect("it has 32 bytes")).0.into()
+}
+
+/// Skips the volumes whose last job of this schedule is still open. Returns the problems.
+fn ask_for_backups(
+    state: &mut ClusterState,
+    (run, asked_ms): (&Run, u64),
+    repository: &str,
+    volumes: &[VolumeId],
+) -> Vec<String> {
+    if let Err(error) = state.backups.repository(repository) {
+        return vec![error.to_string()];
+    }
+    let work = BackupWork { schedule: run.schedule.name.clone(), ..BackupWork::default() };
+    let is_own =
+        |job: &&Job| matches!(job.what(), Work::Backup(other) if other.schedule == work.schedule);
+    let busy =
+        BTreeSet::from_iter(state.backups.open().filter(is_own).filter_map(|job| job.volume));
+    for volume in volumes.iter().filter(|id| !busy.contains(&id.0.into())) {
+        let (id, repository) = (derive(run.random, &volume.to_string()), repository.to_owned());
+        let job = Job {
+            id,
+            repository,
+            work: Some(Work::Backup(work.clone())),
+            asked_ms,
+            ..Job::default()
+        };
+        jobs::add(state, jobs::of_volume(job, &state.volumes[volume]));
+    }
+    Vec::new()
+}
+
+/// Skips the volumes whose last snapshot of this schedule is not cut yet. Returns the problems.
+fn cut_snapshots(
+    state: &mut ClusterState,
+    (run, at_ms): (&Run, u64),
+    volumes: &[VolumeId],
+) -> Vec<String> {
+    let (schedule, absent) = (&run.schedule.name, jobs::nodes(&run.absent));
+    let mut cut = |id: &VolumeId| -> Result<(), Error> {
+        let volume = &state.volumes[id];
+        if volume
+            .snapshots
+            .open()
+            .any(|snapshot| snapshot.is_listed() && snapshot.schedule == *schedule)
+        {
+            return Ok(());
+        }
+        let draft =
+            state.draft_snapshot(*id, derive(run.random, &id.to_string()).snapshot(), at_ms)?;
+        state.check_fills(*id, &absent)?;
+        let name = snapshot_name(state, schedule, &volume.name, at_ms);
+        state.ask_group(Snapshot {
+            name,
+            listing: Listing::Listed,
+            schedule: schedule.clone(),
+            ..draft
+        });
+        Ok(())
+    };
+    volumes.iter().filter_map(|id| Some(cut(id).err()?.to_string())).collect()
+}
+
+/// `SCHEDULE-VOLUME-YYYYMMDD-HHMM` in UTC, with as much of the volume's name as fits.
+fn snapshot_name(state: &ClusterState, schedule: &str, volume: &str, at_ms: u64) -> String {
+    let stamp = calendar::stamp(at_ms);
+    let ends =
+        [stamp.clone()].into_iter().chain((2_u64..).map(|number| format!("{stamp}-{number}")));
+    let names = ends.map(|end| {
+        let room = NAME_BYTES_MAX - schedule.len() - end.len() - 2;
+        format!("{schedule}-{}-{end}", &volume[..volume.len().min(room)])
+    });
+    state.free_snapshot_name(names)
+}
+
+/// The volume's snapshots that their schedules no longer keep. Only ready ones count.
+pub fn expired(state: &ClusterState, volume: &Volume) -> Vec<SnapshotId> {
+    let all = volume.snapshots.oldest_first();
+    let of_schedule = |schedule: &Schedule| {
+        let own = all
+            .iter()
+            .filter(|snapshot| snapshot.is_readable() && snapshot.schedule == schedule.name);
+        let own = Vec::from_iter(own);
+        let times = Vec::from_iter(own.iter().map(|snapshot| snapshot.created_at_ms));
+        let expired = schedule.keep.expired(&schedule.zone, &times).into_iter().map(|nth| own[nth]);
+        Vec::from_iter(
+            expired.filter(|snapshot| snapshot.leases.is_empty()).map(|snapshot| snapshot.id),
+        )
+    };
+    let of_snapshots =
+        state.backups.schedules.values().filter(|schedule| schedule.repository.is_none());
+    of_snapshots.flat_map(of_schedule).collect()
+}
+
+/// A volume that lacks a backup which a schedule should have made by now.
+#[derive(Clone, Copy, Debug)]
+pub struct Overdue<'a> {
+    pub volume: &'a Volume,
+    pub schedule: &'a Schedule,
+    /// Its newest good backup in that repository.
+    pub good_ms: Option<u64>,
+}
+
+/// By the cuts of the backups that were reported, so it needs no worker.
+pub fn overdue(state: &ClusterState, now_ms: u64) -> Vec<Overdue<'_>> {
+    let mut all = Vec::new();
+    for schedule in state.backups.schedules.values() {
+        let Some(repository) = &schedule.repository else { continue };
+        let Some(due_ms) = schedule.calendar().and_then(|calendar| calendar.expected(now_ms))
+        else {
+            continue;
+        };
+        for volume in state.volumes().filter(|volume| schedule.is_for(volume)) {
+            let series = volume.series().iter().find(|series| series.repository == *repository);
+            let good_ms = series.and_then(|series| series.found.good_ms);
+            // A backup from the future would hide all that are missed until then.
+            let is_fresh =
+                good_ms.is_some_and(|good_ms| calendar::is_since(good_ms, due_ms, now_ms));
+            if !is_fresh && schedule.created_ms.max(volume.created_at_ms) < due_ms {
+                all.push(Overdue { volume, schedule, good_ms });
+            }
+        }
+    }
+    all
+}

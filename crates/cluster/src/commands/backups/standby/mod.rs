@@ -1,0 +1,284 @@
+//! Standbys: volumes that follow a series of backups, until they are promoted and continue it
+//! (docs/decisions/0048-standbys.md).
+//!
+//! Once it is ready, a standby has a lease that no host holds, so the volume's own log fences every
+//! writer. `following.rs` has its jobs, and `switching.rs` how a volume becomes one and stops being
+//! one.
+
+pub(super) mod following;
+pub(crate) mod switching;
+
+use ballast_block::limits::NAME_BYTES_MAX;
+use ballast_block::{Epoch, SnapshotId, VolumeId};
+use prost::{Message, Oneof};
+
+use super::{BackupError, jobs, restores, shortened};
+use crate::error::Error;
+use crate::model::{
+    ClusterState, FollowWork, Id, Job, Lease, LeaseMode, LeaseOwner, Listing, PromoteWork, Series,
+    Snapshot, SnapshotPhase, Standby, Volume, VolumePhase, Work,
+};
+
+/// The host of the lease that keeps hosts out.
+const HOST: &str = "standby";
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct StandbyCommand {
+    #[prost(message, required, tag = "1")]
+    pub volume: Id,
+    /// The volume's, as the sender saw it. Each change of its part raises that.
+    #[prost(uint64, tag = "2")]
+    pub lease_revision: u64,
+    /// The id of the job or the snapshot that it makes.
+    #[prost(message, required, tag = "3")]
+    pub random: Id,
+    #[prost(uint64, tag = "4")]
+    pub at_ms: u64,
+    /// For a demotion: the nodes whose pools' fill is not known to be current.
+    #[prost(uint32, repeated, tag = "12")]
+    pub absent: Vec<u32>,
+    /// Always present.
+    #[prost(oneof = "Step", tags = "5, 6, 7, 8, 9, 10, 11")]
+    pub step: Option<Step>,
+}
+
+#[derive(Clone, PartialEq, Eq, Oneof)]
+pub enum Step {
+    /// Ends the volume's writes, and asks for a final backup in this repository.
+    #[prost(string, tag = "5")]
+    Demote(String),
+    /// Makes it a standby.
+    #[prost(message, tag = "6")]
+    Follow(Followed),
+    /// Asks for a job, unless it has one.
+    #[prost(message, tag = "7")]
+    Update(FollowWork),
+    /// The job that is held under this epoch has written all: cuts its result.
+    #[prost(uint64, tag = "8")]
+    Cut(u64),
+    /// Asks for a job that promotes it, unless it has one.
+    #[prost(message, tag = "9")]
+    Promote(PromoteWork),
+    /// Promotes it now.
+    #[prost(message, tag = "10")]
+    Force(Forced),
+    /// Sets [`Standby::problem`].
+    #[prost(string, tag = "11")]
+    Note(String),
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Followed {
+    #[prost(string, tag = "1")]
+    pub repository: String,
+    #[prost(message, required, tag = "2")]
+    pub series: Id,
+    #[prost(uint64, tag = "3")]
+    pub max_age_seconds: u64,
+    /// It is in doubt, and its leader has said that a job has half written it.
+    #[prost(bool, tag = "4")]
+    pub is_half_written: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Forced {
+    /// It is in doubt, and its leader has said that the head is whole.
+    #[prost(bool, tag = "1")]
+    pub keeps_head: bool,
+    /// The series stays its owner's.
+    #[prost(bool, tag = "2")]
+    pub leaves_series: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Behind<'a> {
+    /// See [`Standby::is_in_doubt`].
+    InDoubt,
+    /// It can't read the repository, or take the newest backup.
+    Stuck(&'a str),
+    /// Its data is so many seconds old.
+    Old(u64),
+}
+
+impl Volume {
+    /// The lease under which a job writes over a standby.
+    pub fn filling_lease(&self) -> Option<Epoch> {
+        self.standby().and(self.lease(restores::HOST)).map(|lease| lease.epoch)
+    }
+
+    /// Refuses a standby, and a demoted volume.
+    pub fn check_no_standby(&self) -> Result<(), Error> {
+        let Some(Standby { is_demoted, .. }) = self.standby() else { return Ok(()) };
+        Err(BackupError::VolumeIsStandby { volume: self.name.clone(), is_demoted: *is_demoted }
+            .into())
+    }
+
+    pub(crate) fn check_not_following(&self) -> Result<(), Error> {
+        self.following().map_or(Ok(()), |_| self.check_no_standby())
+    }
+}
+
+/// The open job that updates or promotes the volume. It has at most one.
+pub fn job_of(state: &ClusterState, volume: VolumeId) -> Option<&Job> {
+    let is_its = |job: &&Job| matches!(job.what(), Work::Follow(_) | Work::Promote(_));
+    state.backups.open().filter(is_its).find(|job| job.volume == Some(volume.0.into()))
+}
+
+/// The standbys that are behind, by the state alone.
+pub fn behind(state: &ClusterState, now_ms: u64) -> Vec<(&Volume, Behind<'_>)> {
+    let all = state.volumes().filter(|volume| volume.is_live());
+    let all = all.filter_map(|volume| Some((volume, volume.following()?)));
+    all.filter_map(|(volume, standby)| {
+        let of_job = job_of(state, volume.id).map(|job| &job.problem);
+        let problem =
+            of_job.into_iter().chain([&standby.problem]).find(|problem| !problem.is_empty());
+        let since_ms = standby.whole.map_or(volume.created_at_ms, |whole| whole.time_ms);
+        let why = match (problem, now_ms.saturating_sub(since_ms) / 1000) {
+            _ if standby.is_in_doubt => Behind::InDoubt,
+            (Some(problem), _) => Behind::Stuck(problem),
+            (None, age) if age > standby.max_age_seconds => Behind::Old(age),
+            (None, _) => return None,
+        };
+        Some((volume, why))
+    })
+    .collect()
+}
+
+/// The volumes that were promoted by force and have yet to take that series over. Until then the
+/// other site does not know of it.
+pub fn takeovers(state: &ClusterState) -> impl Iterator<Item = (&Volume, &Series)> {
+    let all = state.volumes().filter(|volume| volume.is_live() && volume.standby().is_none());
+    all.flat_map(|volume| {
+        volume
+            .series()
+            .iter()
+            .filter(|series| series.takes_over)
+            .map(move |series| (volume, series))
+    })
+}
+
+pub(super) fn apply(state: &mut ClusterState, command: StandbyCommand) -> Result<bool, Error> {
+    let volume = state.usable(command.volume.volume())?;
+    let step = command.step.clone().expect("decoding has checked it");
+    if volume.lease_revision != command.lease_revision && !matches!(step, Step::Cut(_)) {
+        return Err(BackupError::StandbyMovedOn(volume.name.clone()).into());
+    }
+    match step {
+        Step::Demote(repository) => switching::demote(state, &command, repository),
+        Step::Follow(followed) => switching::follow(state, &command, followed),
+        Step::Update(work) => following::update(state, &command, work),
+        Step::Cut(epoch) => following::cut(state, &command, epoch),
+        Step::Promote(_) => switching::ask_to_promote(state, &command),
+        Step::Force(forced) => switching::force(state, &command, forced),
+        Step::Note(problem) => {
+            let (standby, problem) = (standby_mut(state, volume.id), shortened(&problem));
+            Ok(standby.is_some_and(|standby| {
+                std::mem::replace(&mut standby.problem, problem.clone()) != problem
+            }))
+        }
+    }
+}
+
+fn standby_mut(state: &mut ClusterState, volume: VolumeId) -> Option<&mut Standby> {
+    state.volumes.get_mut(&volume)?.backups.as_mut()?.standby.as_mut()
+}
+
+/// Gives a standby the lease that keeps hosts out, in place of a job's.
+pub(crate) fn guard(state: &mut ClusterState, id: VolumeId, acquired_at_ms: u64) {
+    let epoch = Epoch::new(state.revision + 1).expect("one was added");
+    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    if volume.standby().is_some() && volume.phase == VolumePhase::Ready {
+        let (host, mode, reason) = (HOST.to_owned(), LeaseMode::SingleNodeWriter, String::new());
+        let owner = LeaseOwner::Nobody.at(state.level);
+        volume.leases =
+            vec![Lease { host, mode, read_only: true, epoch, acquired_at_ms, reason, owner }];
+        volume.last_epoch = Some(epoch);
+        volume.lease_revision += 1;
+    }
+}
+
+/// Asks for a listed snapshot called `VOLUME-WORD-N`, with the first free N from `number` on.
+fn cut_named(
+    state: &mut ClusterState,
+    command: &StandbyCommand,
+    (word, number): (&str, u64),
+) -> Result<SnapshotId, Error> {
+    let (id, random) = (command.volume.volume(), command.random.snapshot());
+    // The pools' fill does not matter: a standby must be able to follow, and to fail back.
+    let draft = state.draft_snapshot_of_any(id, random, command.at_ms)?;
+    let names = (number..).map(|number| {
+        let (name, end) = (&state.volumes[&id].name, format!("-{word}-{number}"));
+        format!("{}{end}", &name[..name.len().min(NAME_BYTES_MAX - end.len())])
+    });
+    let name = state.free_snapshot_name(names);
+    let snapshot = draft.id;
+    state.ask_group(Snapshot { name, listing: Listing::Listed, ..draft });
+    Ok(snapshot)
+}
+
+/// Deletes a snapshot that a standby has made for itself, and no longer names.
+fn discard(state: &mut ClusterState, snapshot: SnapshotId) {
+    // The one refusal left is that a user's rollback needs it. It is then that user's.
+    let _kept = state.delete_snapshot(snapshot, true);
+}
+
+/// Refuses to delete the snapshot that a standby would be promoted to, now or next.
+pub(crate) fn check_unneeded(
+    state: &ClusterState,
+    volume: &Volume,
+    snapshot: &Snapshot,
+) -> Result<(), Error> {
+    let Some(standby) = volume.following().filter(|_| snapshot.phase != SnapshotPhase::Lost) else {
+        return Ok(());
+    };
+    let next = job_of(state, volume.id).and_then(|job| job.follow()?.result);
+    if [standby.whole.map(|whole| whole.snapshot), next].contains(&Some(snapshot.id.0.into())) {
+        let (name, volume) = (snapshot.name.clone(), volume.name.clone());
+        return Err(BackupError::SnapshotOfStandby { name, volume }.into());
+    }
+    Ok(())
+}
+
+/// Ends a standby's job and its lease, so that it can be deleted as any volume. In the trash it
+/// stays a standby.
+pub(crate) fn before_deletion(state: &mut ClusterState, id: VolumeId) {
+    if state.volume(id).is_some_and(|volume| volume.is_live() && volume.standby().is_some()) {
+        cancel_job(state, id, "its volume was deleted");
+        restores::release(state.volumes.get_mut(&id).expect("it was found"));
+    }
+}
+
+/// Deletes the snapshot that a standby has made for itself, which would keep its space.
+pub(crate) fn before_destruction(state: &mut ClusterState, id: VolumeId) {
+    // One that a recovery has brought back goes without being deleted again.
+    cancel_job(state, id, "its volume was deleted");
+    let Some(backups) = state.volumes.get_mut(&id).and_then(|volume| volume.backups.as_mut())
+    else {
+        return;
+    };
+    let whole =
+        backups.standby.take().and_then(|standby| standby.whole).filter(|whole| !whole.is_kept);
+    if let Some(snapshot) = whole.map(|whole| whole.snapshot).or(backups.promoted_to.take()) {
+        state.volumes.get_mut(&id).expect("it was found").rewrites.abandon();
+        discard(state, snapshot.snapshot());
+    }
+}
+
+fn cancel_job(state: &mut ClusterState, volume: VolumeId, problem: &str) {
+    if let Some(job) = job_of(state, volume).map(|job| job.number) {
+        jobs::cancel(state, job, problem);
+    }
+}
+
+/// The log that a recovery has lost may have promoted any of them, and hosts may have written.
+pub(super) fn doubt_all(state: &mut ClusterState) {
+    let all = state.volumes().filter(|volume| volume.standby().is_some());
+    for (id, is_live, at_ms) in
+        Vec::from_iter(all.map(|volume| (volume.id, volume.is_live(), volume.created_at_ms)))
+    {
+        let standby = standby_mut(state, id).expect("it was found");
+        standby.is_in_doubt = !standby.is_demoted;
+        // A lease from before the recovery would be taken for one that the volume has ended.
+        is_live.then(|| guard(state, id, at_ms));
+    }
+}

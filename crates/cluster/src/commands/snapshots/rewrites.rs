@@ -1,0 +1,212 @@
+//! Rollbacks and flattens in the cluster's state: asking for them, and noting their end.
+//!
+//! Both are *rewrites*: the volume's leader writes blocks through its own log. A rewrite's number
+//! is the snapshot revision that asked for it. A volume's group runs one at a time, and starts each
+//! number once (docs/decisions/0019-rewrites.md).
+
+use ballast_block::limits::NAME_BYTES_MAX;
+use ballast_block::{NodeId, Sequence, SnapshotId, VolumeId};
+
+use super::{FlattenVolume, RollbackVolume, SnapshotError};
+use crate::commands::leases::{LeaseError, Leased};
+use crate::commands::{Effect, replay};
+use crate::error::Error;
+use crate::model::{
+    ClusterState, Flatten, Listing, PoolState, Rollback, RollbackPhase, Snapshot, Start, Volume,
+};
+
+impl Volume {
+    /// Refuses while the volume holds a mixture of two moments.
+    pub(crate) fn check_not_rolling_back(&self) -> Result<(), Error> {
+        let Some(rollback) = self.rewrites.rolling_back() else { return Ok(()) };
+        let (volume, snapshot) = (self.name.clone(), rollback.to_name.clone());
+        Err(SnapshotError::VolumeRollingBack { volume, snapshot }.into())
+    }
+
+    /// Refuses if `adds_bytes` more would take one of its pools over `percent` of its capacity. The
+    /// pools of `absent` nodes are left out. The error ends with `remedy`.
+    pub fn check_room(
+        &self,
+        state: &ClusterState,
+        (adds_bytes, percent): (u64, u64),
+        absent: &[NodeId],
+        remedy: &'static str,
+    ) -> Result<(), Error> {
+        let pools =
+            state.replicas_of(self.part.group_id).map(|replica| &state.pools[&replica.pool]);
+        for pool in
+            pools.filter(|pool| pool.state != PoolState::Lost && !absent.contains(&pool.node))
+        {
+            let most = pool.space.capacity_bytes / 100 * percent;
+            let room_bytes = most.saturating_sub(pool.space.used_bytes);
+            if adds_bytes > room_bytes {
+                return Err(SnapshotError::NoRoomForRewrite {
+                    volume: self.name.clone(),
+                    needs_bytes: adds_bytes,
+                    pool: pool.id,
+                    node: pool.node,
+                    room_bytes,
+                    remedy,
+                }
+                .into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks the group for a flatten, under a number that it has not seen.
+    pub(crate) fn ask_to_flatten(&mut self, skip_damaged: bool, adds_bytes: u64) {
+        self.snapshot_revision += 1;
+        let number = self.snapshot_revision;
+        self.rewrites.flatten = Some(Flatten { number, skip_damaged, adds_bytes });
+    }
+}
+
+pub(crate) fn roll_back(
+    state: &mut ClusterState,
+    command: &RollbackVolume,
+) -> Result<Effect, Error> {
+    let RollbackVolume { volume: id, snapshot: to, seen_rollbacks, skip_damaged, .. } = *command;
+    let volume = state.usable(id)?;
+    volume.check_no_standby()?;
+    let (count, running) = (volume.rewrites.rollbacks(), volume.rewrites.rolling_back());
+    let is_same = |rollback: &Rollback| (rollback.to, rollback.skip_damaged) == (to, skip_damaged);
+    let is_repeated = count.checked_sub(1) == Some(seen_rollbacks)
+        && volume.rewrites.rollback.as_deref().is_some_and(is_same);
+    if is_repeated || running.is_some_and(is_same) {
+        return Ok(Effect::volume(volume, false));
+    }
+    if seen_rollbacks != count {
+        return Err(SnapshotError::RollbacksMovedOn { volume: volume.name.clone() }.into());
+    }
+    let to_name = target(state, volume, to)?.name.clone();
+    if let Some(lease) = volume.leases.first().filter(|_| !command.force) {
+        let (name, host, mode) = (volume.name.clone(), lease.host.clone(), lease.mode);
+        return Err(LeaseError::VolumeLeased { name, host, mode, asked: Leased::Rollback }.into());
+    }
+    // A running rollback has left a mixture that is not worth keeping.
+    let mut kept_as =
+        running.and_then(|rollback| rollback.kept_as.clone()).filter(|name| *name != to_name);
+    let number = volume.snapshot_revision + 1;
+    if let Some(random) = command.keep.filter(|_| running.is_none()) {
+        // The pools' fill does not matter: it holds only what has changed since an older snapshot.
+        let hidden = state.draft_snapshot(id, random, command.at_ms)?;
+        let name = name_for_present(state, volume);
+        kept_as = Some(name.clone());
+        state.ask_group(Snapshot { name, listing: Listing::Listed, ..hidden });
+    }
+    let volume = state.volumes.get_mut(&id).expect("it was found");
+    volume.snapshot_revision = number;
+    volume.lease_revision += u64::from(!volume.leases.is_empty());
+    let ended = std::mem::take(&mut volume.leases);
+    let (count, phase) = (count + 1, RollbackPhase::Running);
+    let rollback = Rollback { count, number, to, to_name, kept_as, skip_damaged, phase };
+    volume.rewrites.rollback = Some(Box::new(rollback));
+    replay::note_ended(state, id, &ended);
+    Ok(Effect::volume(&state.volumes[&id], true))
+}
+
+/// Rolls a volume that has no lease back to one of its listed snapshots, and keeps nothing.
+pub(crate) fn roll_back_unleased(volume: &mut Volume, to: &Snapshot) {
+    volume.snapshot_revision += 1;
+    volume.rewrites.rollback = Some(Box::new(Rollback {
+        count: volume.rewrites.rollbacks() + 1,
+        number: volume.snapshot_revision,
+        to: to.id,
+        to_name: to.name.clone(),
+        kept_as: None,
+        skip_damaged: false,
+        phase: RollbackPhase::Running,
+    }));
+}
+
+/// The snapshot `to`, if `volume` can be rolled back to it.
+fn target<'a>(
+    state: &'a ClusterState,
+    volume: &Volume,
+    to: SnapshotId,
+) -> Result<&'a Snapshot, Error> {
+    let (owner, snapshot) = state.listed(to)?;
+    let name = snapshot.name.clone();
+    if owner.id != volume.id {
+        let (volume, is_deleted) = (volume.name.clone(), owner.is_deleted());
+        let owner = owner.name.clone();
+        return Err(SnapshotError::SnapshotOfOtherVolume { name, volume, owner, is_deleted }.into());
+    }
+    snapshot.check_ready()?;
+    if snapshot.sequence == Sequence(0) {
+        return Err(SnapshotError::SnapshotNeverWritten { name }.into());
+    }
+    Ok(snapshot)
+}
+
+fn name_for_present(state: &ClusterState, volume: &Volume) -> String {
+    let names = (volume.rewrites.rollbacks() + 1..).map(|count| {
+        let end = format!("-before-rollback-{count}");
+        volume.name.chars().take(NAME_BYTES_MAX - end.len()).chain(end.chars()).collect::<String>()
+    });
+    state.free_snapshot_name(names)
+}
+
+pub(crate) fn flatten(state: &mut ClusterState, command: &FlattenVolume) -> Result<Effect, Error> {
+    let volume = state.usable(command.volume)?;
+    let is_asked = volume
+        .rewrites
+        .flatten
+        .is_some_and(|flatten| flatten.skip_damaged || !command.skip_damaged);
+    if is_asked || !volume.can_be_flattened() {
+        return Ok(Effect::volume(volume, false));
+    }
+    let volume = state.volumes.get_mut(&command.volume).expect("it was found");
+    volume.ask_to_flatten(command.skip_damaged, command.adds_bytes);
+    Ok(Effect::volume(volume, true))
+}
+
+/// Notes from which sequence on the volume reads no base. Returns whether anything has changed.
+pub(super) fn note_flattened(
+    volume: &mut Volume,
+    flattened: Option<Sequence>,
+    is_after_recovery: bool,
+) -> bool {
+    // At any other time, a report without it is only late.
+    if flattened == volume.rewrites.flattened || flattened.is_none() && !is_after_recovery {
+        return false;
+    }
+    volume.rewrites.flattened = flattened;
+    volume.rewrites.flatten = None;
+    if flattened.is_none() && !volume.headless {
+        // The surviving replica may still have the base beside it. New ones won't.
+        volume.ask_to_flatten(false, 0);
+    }
+    true
+}
+
+/// Notes that the rewrites up to number `ended` are over. Returns whether anything has changed.
+pub(super) fn note_ended(state: &mut ClusterState, id: VolumeId, ended: u64) -> bool {
+    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    if volume.rewrites.open().is_none_or(|number| number > ended) {
+        return false;
+    }
+    let waiting = volume.rewrites.flatten.take();
+    if let Some(rollback) = volume.rewrites.rolling_back() {
+        let is_there = volume.snapshots.get(rollback.to).is_some_and(Snapshot::is_readable);
+        let phase = if is_there { RollbackPhase::Done } else { RollbackPhase::Abandoned };
+        volume.rewrites.end_rollback(phase);
+        if let Some(Flatten { skip_damaged, adds_bytes, .. }) = waiting {
+            volume.ask_to_flatten(skip_damaged, adds_bytes);
+        }
+    }
+    true
+}
+
+/// Lets the base of a flattened clone go once no snapshot of the clone reads it. It waits for no
+/// replica: one that is behind lacks its base until it has caught up (hazard **missing-base**).
+pub(super) fn release_unread_base(state: &mut ClusterState, id: VolumeId) -> bool {
+    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    let is_unread = volume.rewrites.flattened.is_some() && volume.snapshots_on_base().count() == 0;
+    let Some(base) = volume.base().filter(|_| is_unread).cloned() else { return false };
+    let snapshot = base.snapshot;
+    volume.ancestry.as_mut().expect("it has a base").start = Start::Flattened(base);
+    state.release_hold(snapshot);
+    true
+}

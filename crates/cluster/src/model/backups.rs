@@ -1,0 +1,830 @@
+//! What the state knows of backups. Stored as declared: see `crate::stored`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use ballast_block::{ClusterId, SnapshotId, VolumeId};
+use prost::{Enumeration, Message, Oneof};
+use uuid::Uuid;
+
+use super::SnapshotContent;
+use crate::shared::{Shared, SharedMap};
+use crate::stored::{StateProblem, Stored, stored_as};
+
+const PREFIX: &str = "backup:";
+
+/// Spells of failed backups that a schedule of groups remembers, of 16 bytes each. The backups of
+/// an older one count as whole again.
+const SCHEDULE_GAPS_MAX: usize = 64;
+
+stored_as!(Id, Job, VolumeBackups);
+
+/// A UUID. As two numbers it can't have a wrong length.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub struct Id {
+    #[prost(fixed64, tag = "1")]
+    high: u64,
+    #[prost(fixed64, tag = "2")]
+    low: u64,
+}
+
+impl Id {
+    pub fn uuid(self) -> Uuid {
+        Uuid::from_u64_pair(self.high, self.low)
+    }
+
+    pub fn volume(self) -> VolumeId {
+        VolumeId(self.uuid())
+    }
+
+    pub fn snapshot(self) -> SnapshotId {
+        SnapshotId(self.uuid())
+    }
+
+    pub fn cluster(self) -> ClusterId {
+        ClusterId(self.uuid())
+    }
+}
+
+impl From<Uuid> for Id {
+    fn from(id: Uuid) -> Self {
+        let (high, low) = id.as_u64_pair();
+        Self { high, low }
+    }
+}
+
+/// A backup within its series.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct BackupId {
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    /// Of the writer that finished it. A lost catalog gives the number out again, but not these.
+    #[prost(uint32, tag = "2")]
+    pub generation: u32,
+    #[prost(fixed64, tag = "3")]
+    pub generation_id: u64,
+}
+
+/// What a volume holds, if any use was declared.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Content {
+    /// `None` for a raw device.
+    #[prost(string, optional, tag = "1")]
+    pub fs_type: Option<String>,
+}
+
+impl Content {
+    pub fn of(content: &SnapshotContent) -> Option<Self> {
+        match content {
+            SnapshotContent::Blank => None,
+            SnapshotContent::Raw => Some(Self { fs_type: None }),
+            SnapshotContent::Filesystem(fs_type) => Some(Self { fs_type: Some(fs_type.clone()) }),
+        }
+    }
+}
+
+/// Work on one series, which a worker does.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Job {
+    /// Counts the cluster's jobs from 1.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// Random, drawn by whoever asks, so that a repeated request finds it.
+    #[prost(message, required, tag = "2")]
+    pub id: Id,
+    #[prost(string, tag = "3")]
+    pub repository: String,
+    #[prost(message, required, tag = "4")]
+    pub series: Id,
+    /// The volume that is backed up or restored, or whose series it is.
+    #[prost(message, optional, tag = "5")]
+    pub volume: Option<Id>,
+    /// That volume's name, or else the series'.
+    #[prost(string, tag = "6")]
+    pub name: String,
+    /// Always present.
+    #[prost(oneof = "Work", tags = "7, 8, 9, 10, 18, 19")]
+    pub work: Option<Work>,
+    /// Times are by the wall clock of the node that proposed. No data depends on them.
+    #[prost(uint64, tag = "11")]
+    pub asked_ms: u64,
+    #[prost(uint64, optional, tag = "12")]
+    pub begun_ms: Option<u64>,
+    /// The last worker that took it, until that gives it up.
+    #[prost(message, optional, tag = "13")]
+    pub holder: Option<Holder>,
+    /// The revision of the last word of a worker. Without one it may be taken at once.
+    #[prost(uint64, optional, tag = "14")]
+    pub heard_at: Option<u64>,
+    #[prost(message, required, tag = "15")]
+    pub progress: Progress,
+    /// Why the last attempt has failed, or the job.
+    #[prost(string, tag = "16")]
+    pub problem: String,
+    #[prost(message, optional, tag = "17")]
+    pub end: Option<End>,
+}
+
+#[derive(Clone, PartialEq, Eq, Oneof)]
+pub enum Work {
+    #[prost(message, tag = "7")]
+    Backup(BackupWork),
+    #[prost(message, tag = "8")]
+    Restore(RestoreWork),
+    #[prost(message, tag = "9")]
+    Edit(EditWork),
+    #[prost(message, tag = "10")]
+    Check(CheckWork),
+    #[prost(message, tag = "18")]
+    Follow(FollowWork),
+    #[prost(message, tag = "19")]
+    Promote(PromoteWork),
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct BackupWork {
+    /// A schedule's job gets one only when it is taken: until then it would just hold space.
+    #[prost(message, optional, tag = "1")]
+    pub snapshot: Option<Id>,
+    /// Empty if a user has asked.
+    #[prost(string, tag = "2")]
+    pub schedule: String,
+    /// That of a [`NamedBackup`].
+    #[prost(string, optional, tag = "3")]
+    pub name: Option<String>,
+    /// Its volume is demoted.
+    #[prost(bool, tag = "4")]
+    pub is_final: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct RestoreWork {
+    #[prost(message, required, tag = "1")]
+    pub backup: BackupId,
+    #[prost(message, optional, tag = "2")]
+    pub content: Option<Content>,
+    #[prost(bool, tag = "3")]
+    pub skips_damaged: bool,
+    /// For a test: the snapshot that the result must equal. The volume is deleted afterwards.
+    #[prost(message, optional, tag = "4")]
+    pub tested_by: Option<Id>,
+    /// A recovery has lost how it went on, so no worker gets it. The volume's own log will tell.
+    #[prost(bool, tag = "5")]
+    pub is_in_doubt: bool,
+}
+
+/// Deletes backups, or brings them back.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct EditWork {
+    #[prost(message, repeated, tag = "1")]
+    pub backups: Vec<BackupId>,
+    #[prost(enumeration = "Edit", tag = "2")]
+    pub edit: i32,
+    /// Also the backups of these snapshots, if there are any.
+    #[prost(message, repeated, tag = "3")]
+    pub snapshots: Vec<Id>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum Edit {
+    Undelete = 0,
+    Delete = 1,
+    DeleteAtOnce = 2,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct CheckWork {
+    /// Otherwise only the packs whose turn it is.
+    #[prost(bool, tag = "1")]
+    pub is_whole: bool,
+    /// A restore test has found other bytes than the snapshot's, so the backups are marked.
+    #[prost(bool, tag = "2")]
+    pub doubts: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Holder {
+    #[prost(string, tag = "1")]
+    pub worker: String,
+    /// The revision that gave it the job. For a restore also the epoch of its lease.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    /// Random, so that the node that proposed knows its own.
+    #[prost(fixed64, tag = "3")]
+    pub ticket: u64,
+}
+
+/// How far a job is. All but the rate and the note count blocks.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Progress {
+    /// All below this one are done. A restore goes on from here.
+    #[prost(uint64, tag = "1")]
+    pub position: u64,
+    #[prost(uint64, tag = "2")]
+    pub blocks: u64,
+    /// Those of data among the done ones that were copied.
+    #[prost(uint64, tag = "3")]
+    pub copied: u64,
+    /// Those among the done ones that could not be read.
+    #[prost(uint64, tag = "4")]
+    pub lost: u64,
+    #[prost(uint64, tag = "5")]
+    pub bytes_per_second: u64,
+    #[prost(uint64, optional, tag = "6")]
+    pub seconds_left: Option<u64>,
+    /// Why everything is copied, or which blocks are lost.
+    #[prost(string, tag = "7")]
+    pub note: String,
+    /// Hosts have held the backup back since the report before.
+    #[prost(bool, tag = "8")]
+    pub gives_way: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct End {
+    #[prost(enumeration = "Outcome", tag = "1")]
+    pub outcome: i32,
+    /// `None` if no command with a time has ended it.
+    #[prost(uint64, optional, tag = "2")]
+    pub at_ms: Option<u64>,
+    /// The backup that it has made.
+    #[prost(message, optional, tag = "3")]
+    pub backup: Option<BackupId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum Outcome {
+    Failed = 0,
+    Done = 1,
+    /// It has done its work, and found or passed on damage.
+    Damaged = 2,
+    Cancelled = 3,
+}
+
+/// What the cluster knows of one volume's backups.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct VolumeBackups {
+    /// One for each repository.
+    #[prost(message, repeated, tag = "1")]
+    pub series: Vec<Series>,
+    /// The job that fills it. Until that has ended, no host may have it.
+    #[prost(uint64, optional, tag = "2")]
+    pub restoring: Option<u64>,
+    /// The backup that it was made from, as that was asked for.
+    #[prost(string, tag = "3")]
+    pub restored_from: String,
+    #[prost(uint32, tag = "4")]
+    pub restored_number: u32,
+    #[prost(message, optional, tag = "5")]
+    pub standby: Option<Standby>,
+    /// The snapshot that a promotion rolls back to, and then deletes.
+    #[prost(message, optional, tag = "6")]
+    pub promoted_to: Option<Id>,
+    /// The request that restored it, if that had an id.
+    #[prost(message, optional, tag = "7")]
+    pub request: Option<Id>,
+}
+
+/// A volume's backups in one repository.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Series {
+    #[prost(string, tag = "1")]
+    pub repository: String,
+    #[prost(message, required, tag = "2")]
+    pub id: Id,
+    /// The next backup builds on this one.
+    #[prost(message, optional, tag = "3")]
+    pub last: Option<Last>,
+    #[prost(message, required, tag = "4")]
+    pub found: Found,
+    /// When a job last ended that had read the catalog, or tried to.
+    #[prost(uint64, tag = "5")]
+    pub visited_ms: u64,
+    /// Why the last backup has failed; empty if it has not.
+    #[prost(string, tag = "6")]
+    pub problem: String,
+    #[prost(message, optional, tag = "7")]
+    pub test: Option<RestoreTest>,
+    /// The volume was promoted by force, so its next backup makes it the owner.
+    #[prost(bool, tag = "8")]
+    pub takes_over: bool,
+    /// Its last backup has found another owner.
+    #[prost(bool, tag = "9")]
+    pub is_taken_over: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Last {
+    #[prost(message, required, tag = "1")]
+    pub backup: BackupId,
+    /// Its snapshot, of which the volume keeps a bookmark.
+    #[prost(message, required, tag = "2")]
+    pub snapshot: Id,
+}
+
+/// What a worker has found in a series' catalog.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Found {
+    /// The cut of the newest backup that is whole and not deleted.
+    #[prost(uint64, optional, tag = "1")]
+    pub good_ms: Option<u64>,
+    /// How many that are not deleted may have damage.
+    #[prost(uint32, tag = "2")]
+    pub damaged: u32,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct RestoreTest {
+    #[prost(uint64, tag = "1")]
+    pub at_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub seconds: u64,
+    /// Empty if it has passed.
+    #[prost(string, tag = "3")]
+    pub problem: String,
+}
+
+/// Snapshots or backups at set times.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Schedule {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(string, tag = "2")]
+    pub cron: String,
+    #[prost(string, tag = "3")]
+    pub zone: String,
+    /// `None` for snapshots.
+    #[prost(string, optional, tag = "4")]
+    pub repository: Option<String>,
+    #[prost(message, required, tag = "5")]
+    pub keep: Keep,
+    /// Otherwise it is for the volumes whose profile names it.
+    #[prost(bool, tag = "6")]
+    pub is_for_all: bool,
+    /// The time between two restore tests of a volume.
+    #[prost(uint64, optional, tag = "7")]
+    pub test_seconds: Option<u64>,
+    #[prost(uint64, tag = "8")]
+    pub created_ms: u64,
+    /// Its times up to this one are done.
+    #[prost(uint64, tag = "9")]
+    pub done_ms: u64,
+    /// The revision of its last run or change.
+    #[prost(uint64, tag = "10")]
+    pub revision: u64,
+    /// Which volume its last run left out, and why.
+    #[prost(string, tag = "11")]
+    pub problem: String,
+    /// Present if it cuts its volumes as one group.
+    #[prost(message, optional, tag = "30")]
+    pub together: Option<Together>,
+}
+
+/// How many to keep: the last ones, and the newest of each of the last periods that have one.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Keep {
+    #[prost(uint32, tag = "1")]
+    pub last: u32,
+    #[prost(uint32, tag = "2")]
+    pub hourly: u32,
+    #[prost(uint32, tag = "3")]
+    pub daily: u32,
+    #[prost(uint32, tag = "4")]
+    pub weekly: u32,
+    #[prost(uint32, tag = "5")]
+    pub monthly: u32,
+    #[prost(uint32, tag = "6")]
+    pub yearly: u32,
+}
+
+impl Job {
+    pub fn what(&self) -> &Work {
+        self.work.as_ref().expect("decoding has checked it")
+    }
+
+    pub fn restore(&self) -> Option<&RestoreWork> {
+        if let Work::Restore(work) = self.what() { Some(work) } else { None }
+    }
+
+    pub fn follow(&self) -> Option<&FollowWork> {
+        if let Work::Follow(work) = self.what() { Some(work) } else { None }
+    }
+
+    /// Whether it writes to its volume. Such a job only reads the series, and waits for no other.
+    pub fn fills(&self) -> bool {
+        matches!(self.what(), Work::Restore(_) | Work::Follow(_))
+    }
+
+    /// Whether an application may be down until it has ended, or a standby falls behind.
+    pub fn is_urgent(&self) -> bool {
+        match self.what() {
+            Work::Backup(work) => work.is_final,
+            Work::Restore(work) => work.tested_by.is_none(),
+            Work::Follow(_) | Work::Promote(_) => true,
+            Work::Edit(_) | Work::Check(_) => false,
+        }
+    }
+
+    /// Whether a worker can do it without a change of the repository.
+    pub fn can_be_read_only(&self) -> bool {
+        self.fills() || matches!(self.what(), Work::Check(CheckWork { is_whole: true, .. }))
+    }
+
+    /// Whether it is for a worker that has `repositories`, and may only read some of them.
+    pub fn can_be_done_with(&self, repositories: &[String], read_only: &[String]) -> bool {
+        repositories.contains(&self.repository)
+            && (self.can_be_read_only() || !read_only.contains(&self.repository))
+    }
+
+    /// The snapshot that stays until it has ended.
+    pub fn snapshot(&self) -> Option<SnapshotId> {
+        match self.what() {
+            Work::Backup(work) => work.snapshot.map(Id::snapshot),
+            Work::Restore(work) => work.tested_by.map(Id::snapshot),
+            Work::Follow(work) => work.base.map(|base| base.snapshot.snapshot()),
+            Work::Edit(_) | Work::Check(_) | Work::Promote(_) => None,
+        }
+    }
+
+    /// Whether it is the job of the worker that took it under `epoch`.
+    pub fn is_held_under(&self, epoch: u64) -> bool {
+        self.end.is_none() && self.holder.as_ref().is_some_and(|holder| holder.epoch == epoch)
+    }
+}
+
+impl VolumeBackups {
+    pub fn series_in(&self, repository: &str) -> Option<&Series> {
+        self.series.iter().find(|series| series.repository == repository)
+    }
+}
+
+/// All that the cluster learns of one: no address, and no secret.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Repository {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(message, required, tag = "2")]
+    pub id: Id,
+}
+
+/// The part of the state that belongs to no volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Backups {
+    pub(crate) repositories: Shared<BTreeMap<String, Id>>,
+    pub(crate) schedules: Shared<BTreeMap<String, Schedule>>,
+    /// By number, which is the order in which they were asked for.
+    pub(crate) open: SharedMap<u64, Job>,
+    /// The last ones, in the order of their ends.
+    pub(crate) ended: Shared<Vec<Job>>,
+    /// The number of the last job. A recovery skips many, because none is used twice.
+    pub(crate) last_job: u64,
+    pub(crate) named: SharedMap<String, NamedBackup>,
+    /// By repository and series.
+    pub(crate) orphans: SharedMap<(String, Id), Orphan>,
+}
+
+/// The stored form of [`Backups`].
+#[derive(Clone, PartialEq, Message)]
+pub struct BackupsRecord {
+    #[prost(message, repeated, tag = "1")]
+    repositories: Vec<Repository>,
+    #[prost(message, repeated, tag = "2")]
+    schedules: Vec<Schedule>,
+    #[prost(message, repeated, tag = "3")]
+    jobs: Vec<Job>,
+    #[prost(uint64, tag = "4")]
+    last_job: u64,
+    #[prost(message, repeated, tag = "5")]
+    named: Vec<NamedBackup>,
+    #[prost(message, repeated, tag = "6")]
+    orphans: Vec<Orphan>,
+}
+
+impl Backups {
+    /// The repositories that workers have named, with their ids.
+    pub fn repositories(&self) -> &BTreeMap<String, Id> {
+        &self.repositories
+    }
+
+    pub fn repository_by(&self, id: Id) -> Option<&str> {
+        self.repositories.iter().find(|(_, known)| **known == id).map(|(name, _)| name.as_str())
+    }
+
+    pub fn named(&self, name: &str) -> Option<&NamedBackup> {
+        self.named.get(name)
+    }
+
+    pub fn named_by(&self, handle: Handle) -> Option<&NamedBackup> {
+        self.named.values().find(|backup| backup.handle == handle)
+    }
+
+    /// Whether the job is for a series that no volume adds to any more.
+    pub fn is_for_orphan(&self, job: &Job) -> bool {
+        self.orphans.get(&(job.repository.clone(), job.series)).is_some()
+    }
+
+    pub fn schedules(&self) -> &BTreeMap<String, Schedule> {
+        &self.schedules
+    }
+
+    /// The jobs that have not ended, oldest first.
+    pub fn open(&self) -> impl Iterator<Item = &Job> {
+        self.open.values()
+    }
+
+    /// The last jobs that have ended, in that order, and then the open ones.
+    pub fn jobs(&self) -> impl Iterator<Item = &Job> {
+        self.ended.iter().chain(self.open())
+    }
+
+    pub fn job(&self, number: u64) -> Option<&Job> {
+        self.open.get(&number).or_else(|| self.ended.iter().find(|job| job.number == number))
+    }
+
+    pub fn job_of_request(&self, id: Id) -> Option<&Job> {
+        self.jobs().find(|job| job.id == id)
+    }
+
+    pub(crate) fn length_at_most(&self) -> usize {
+        /// Tags and lengths around one record.
+        const FRAME_BYTES: usize = 8;
+        let names = self.repositories.keys().map(|name| name.len() + 4 * FRAME_BYTES);
+        let jobs = self.jobs().map(Message::encoded_len);
+        let jobs = jobs.chain(self.named.values().map(Message::encoded_len));
+        let jobs = jobs.chain(self.orphans.values().map(Message::encoded_len));
+        let all = names.chain(jobs).chain(self.schedules.values().map(Message::encoded_len));
+        3 * FRAME_BYTES + all.map(|bytes| bytes + FRAME_BYTES).sum::<usize>()
+    }
+}
+
+impl Stored for Backups {
+    type Record = BackupsRecord;
+
+    fn store(&self) -> BackupsRecord {
+        let repository = |(name, id): (&String, &Id)| Repository { name: name.clone(), id: *id };
+        BackupsRecord {
+            repositories: self.repositories.iter().map(repository).collect(),
+            schedules: self.schedules.values().cloned().collect(),
+            jobs: self.jobs().cloned().collect(),
+            last_job: self.last_job,
+            named: self.named.values().cloned().collect(),
+            orphans: self.orphans.values().cloned().collect(),
+        }
+    }
+
+    fn load(record: BackupsRecord) -> Result<Self, StateProblem> {
+        let mut backups = Self { last_job: record.last_job, ..Self::default() };
+        backups.repositories.extend(
+            record.repositories.into_iter().map(|repository| (repository.name, repository.id)),
+        );
+        backups
+            .schedules
+            .extend(record.schedules.into_iter().map(|schedule| (schedule.name.clone(), schedule)));
+        for named in record.named {
+            backups.named.insert(named.name.clone(), named);
+        }
+        for orphan in record.orphans {
+            backups.orphans.insert(orphan.key(), orphan);
+        }
+        for job in record.jobs {
+            match (&job.work, job.end) {
+                (None, _) => return Err(StateProblem::UnknownNumber),
+                (_, None) => drop(backups.open.insert(job.number, job)),
+                (_, Some(_)) => backups.ended.push(job),
+            }
+        }
+        Ok(backups)
+    }
+}
+
+/// Names one backup in every cluster that has its repository.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Handle {
+    #[prost(message, required, tag = "1")]
+    pub repository: Id,
+    #[prost(message, required, tag = "2")]
+    pub series: Id,
+    /// Unlike the backup's number, it is known from the start.
+    #[prost(message, required, tag = "3")]
+    pub snapshot: Id,
+}
+
+impl Handle {
+    /// `None` if the text is no handle.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut ids = text.strip_prefix(PREFIX)?.split(':').map(Uuid::try_parse);
+        let mut next = || Some(Id::from(ids.next()?.ok()?));
+        let handle = Self { repository: next()?, series: next()?, snapshot: next()? };
+        ids.next().is_none().then_some(handle)
+    }
+}
+
+impl fmt::Display for Handle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [repository, series, snapshot] =
+            [self.repository, self.series, self.snapshot].map(Id::uuid);
+        write!(f, "{PREFIX}{repository}:{series}:{snapshot}")
+    }
+}
+
+/// What the cluster keeps of one. Stored as declared: see `crate::stored`.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct NamedBackup {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(message, required, tag = "2")]
+    pub handle: Handle,
+    #[prost(message, required, tag = "3")]
+    pub volume: Id,
+    #[prost(uint64, tag = "4")]
+    pub job: u64,
+    /// This and the rest are set when the job ends.
+    #[prost(enumeration = "Outcome", optional, tag = "5")]
+    pub outcome: Option<i32>,
+    #[prost(string, tag = "6")]
+    pub problem: String,
+    #[prost(uint64, tag = "7")]
+    pub time_ms: u64,
+    #[prost(uint64, tag = "8")]
+    pub size_bytes: u64,
+    /// A worker has had the job, so the repository may have the backup.
+    #[prost(bool, tag = "9")]
+    pub was_begun: bool,
+}
+
+/// Such a series. Stored as declared: see `crate::stored`.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Orphan {
+    /// The volume that has made it.
+    #[prost(message, required, tag = "1")]
+    pub volume: Id,
+    #[prost(string, tag = "2")]
+    pub name: String,
+    /// What was last found in it.
+    #[prost(message, required, tag = "3")]
+    pub series: Series,
+}
+
+impl Orphan {
+    pub(crate) fn key(&self) -> (String, Id) {
+        (self.series.repository.clone(), self.series.id)
+    }
+}
+
+/// What such a schedule remembers of its runs. Stored as declared: see `crate::stored`.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Together {
+    /// It has run, and the group is not taken yet.
+    #[prost(bool, tag = "1")]
+    pub is_owed: bool,
+    /// The time of the last group that it has asked backups of.
+    #[prost(uint64, tag = "2")]
+    pub(crate) last_ms: u64,
+    /// How many of those are not made.
+    #[prost(uint32, tag = "3")]
+    pub(crate) missing: u32,
+    /// The earlier groups that lack a backup, oldest first.
+    #[prost(message, repeated, tag = "4")]
+    pub(crate) gaps: Vec<Gap>,
+    /// No whole group lies between the last gap and the last group.
+    #[prost(bool, tag = "5")]
+    pub(crate) follows_gap: bool,
+    /// The volumes that it has backed up, unless it is for all. A `set` forgets those gone.
+    #[prost(message, repeated, tag = "6")]
+    pub(crate) members: Vec<Id>,
+}
+
+/// The times of groups, one after the other, that each lack a backup. Both ends belong to it.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Gap {
+    #[prost(uint64, tag = "1")]
+    pub(crate) from_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) to_ms: u64,
+}
+
+impl Gap {
+    /// Whether a backup with that time is of one of those groups.
+    pub fn has(&self, time_ms: u64) -> bool {
+        (self.from_ms..=self.to_ms).contains(&time_ms)
+    }
+}
+
+impl Together {
+    /// The groups whose backups retention must not count. That includes one that is being made.
+    pub fn gaps(&self) -> Vec<Gap> {
+        let (mut gaps, at_ms) = (self.gaps.clone(), self.last_ms);
+        match gaps.last_mut().filter(|_| self.follows_gap) {
+            _ if self.missing == 0 => {}
+            Some(gap) => (gap.from_ms, gap.to_ms) = (gap.from_ms.min(at_ms), gap.to_ms.max(at_ms)),
+            None => gaps.push(Gap { from_ms: at_ms, to_ms: at_ms }),
+        }
+        gaps
+    }
+
+    pub(crate) fn note_backups(&mut self, at_ms: u64, count: u32) {
+        (self.gaps, self.follows_gap) = (self.gaps(), self.missing > 0);
+        self.gaps.drain(..self.gaps.len().saturating_sub(SCHEDULE_GAPS_MAX));
+        (self.last_ms, self.missing) = (at_ms, count);
+    }
+}
+
+impl Schedule {
+    /// Whether the cluster group's leader is to take a group for it.
+    pub fn owes_group(&self) -> bool {
+        self.together.as_ref().is_some_and(|together| together.is_owed)
+    }
+}
+
+/// A volume that no host may have, because another may be adding to its series.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Standby {
+    /// That of the series.
+    #[prost(string, tag = "1")]
+    pub repository: String,
+    /// It keeps what it holds, and follows nothing. The other fields are then unused.
+    #[prost(bool, tag = "2")]
+    pub is_demoted: bool,
+    /// What clones and a promotion get. `None` until its first backup is written.
+    #[prost(message, optional, tag = "3")]
+    pub whole: Option<Whole>,
+    /// The backups of which the head may have a part, because their jobs have not ended well.
+    #[prost(message, repeated, tag = "4")]
+    pub begun: Vec<BackupId>,
+    /// A recovery may have lost its promotion, so nothing is written over it.
+    #[prost(bool, tag = "5")]
+    pub is_in_doubt: bool,
+    /// Why it may lack the newest backup; else empty.
+    #[prost(string, tag = "6")]
+    pub problem: String,
+    /// With older data it is behind.
+    #[prost(uint64, tag = "7")]
+    pub max_age_seconds: u64,
+}
+
+/// The last snapshot of a standby that is of one moment.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Whole {
+    #[prost(message, required, tag = "1")]
+    pub snapshot: Id,
+    /// That moment.
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+    /// It is what the volume held when it began to follow, and stays until its user deletes it.
+    /// Otherwise it is the series' `last` backup.
+    #[prost(bool, tag = "3")]
+    pub is_kept: bool,
+}
+
+/// Makes a standby equal to a backup.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct FollowWork {
+    #[prost(message, required, tag = "1")]
+    pub backup: BackupId,
+    /// This and the next two are the backup's.
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub size_bytes: u64,
+    #[prost(message, optional, tag = "4")]
+    pub content: Option<Content>,
+    /// What the volume's leader has said of its group's recoveries. The job fails if that changes.
+    #[prost(uint64, tag = "5")]
+    pub recoveries: u64,
+    /// Apply fills in the rest. What the job builds on; without it, everything is written.
+    #[prost(message, optional, tag = "6")]
+    pub base: Option<Whole>,
+    /// See [`Standby::begun`].
+    #[prost(message, repeated, tag = "7")]
+    pub begun: Vec<BackupId>,
+    /// The volume is new, so it reads as zeroes.
+    #[prost(bool, tag = "8")]
+    pub is_first: bool,
+    #[prost(uint64, tag = "9")]
+    pub volume_bytes: u64,
+    /// The snapshot of its result, once all is written.
+    #[prost(message, optional, tag = "10")]
+    pub result: Option<Id>,
+}
+
+/// Makes the volume its series' owner, if no other may still add to that.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct PromoteWork {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_handle_fits_into_an_id_of_csi_and_is_read_back() {
+        let [repository, series, snapshot] = [1, 2, 3].map(|number| Uuid::from_u128(number).into());
+        let text = Handle { repository, series, snapshot }.to_string();
+        assert_eq!(text.len(), 117);
+        assert_eq!(Handle::parse(&text), Some(Handle { repository, series, snapshot }));
+        for bad in [&text[..116], &text[1..], &text[..80], &format!("{text}:"), "backup:"] {
+            assert_eq!(Handle::parse(bad), None, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,142 @@
+use ballast_block::{Epoch, Feature, Level};
+
+use super::{Volume, VolumePhase, is_host_name};
+use crate::limits::READERS_MAX;
+use crate::stored::{StateProblem, Stored};
+
+/// Which host may use a volume, and how.
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+pub struct Lease {
+    /// The host: in Kubernetes, the node that the pod runs on.
+    #[stored(1, string)]
+    pub host: String,
+    /// How the host uses the volume, and whether others may too.
+    #[stored(2, enumeration)]
+    pub mode: LeaseMode,
+    #[stored(3, bool)]
+    pub read_only: bool,
+    /// The fencing token. It is unique in the cluster for ever, even after the volume is deleted:
+    /// any later lease of any volume has a higher epoch.
+    #[stored(4, uint64)]
+    pub epoch: Epoch,
+    /// When it was requested, milliseconds since 1970 by the proposer's wall clock. For display
+    /// only.
+    #[stored(5, uint64)]
+    pub acquired_at_ms: u64,
+    /// Why it was taken by force; else empty.
+    #[stored(6, string)]
+    pub reason: String,
+    #[stored(7, string, optional)]
+    pub owner: LeaseOwner,
+}
+
+/// The administrator who took a lease for a device of their own. Only that one's certificate still
+/// opens the lease after it has expired.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LeaseOwner {
+    /// It was granted below the level that records this, or to an administrator without a
+    /// certificate.
+    Unknown,
+    /// It was granted for another's use.
+    Nobody,
+    /// The identity in that administrator's certificate.
+    Admin(String),
+}
+
+impl LeaseOwner {
+    /// What a cluster at `level` records of it.
+    #[must_use]
+    pub fn at(self, level: Level) -> Self {
+        if level.has(Feature::LeaseOwners) { self } else { Self::Unknown }
+    }
+}
+
+impl Stored for LeaseOwner {
+    type Record = Option<String>;
+
+    fn store(&self) -> Option<String> {
+        match self {
+            Self::Unknown => None,
+            Self::Nobody => Some(String::new()),
+            Self::Admin(identity) => Some(identity.clone()),
+        }
+    }
+
+    fn load(record: Option<String>) -> Result<Self, StateProblem> {
+        Ok(match record {
+            None => Self::Unknown,
+            Some(identity) if identity.is_empty() => Self::Nobody,
+            Some(identity) => Self::Admin(identity),
+        })
+    }
+}
+
+/// A lease's access mode. Leases can coexist only if all are `Readers` or all are `Writers`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Stored)]
+pub enum LeaseMode {
+    /// One host, one use of it there.
+    #[stored(1)]
+    SingleNodeWriter,
+    /// One host, several uses of it there.
+    #[stored(2)]
+    SingleNodeMultiWriter,
+    /// One host, and one publish target on it: ReadWriteOncePod.
+    #[stored(3)]
+    SingleNodePublisher,
+    /// Many hosts that read. Always read-only.
+    #[stored(4)]
+    Readers,
+    /// Many hosts that write: raw blocks only, they must agree among themselves.
+    #[stored(5)]
+    Writers,
+}
+
+impl LeaseMode {
+    /// Whether several hosts may have a lease of this mode at a time.
+    pub fn is_shared(self) -> bool {
+        matches!(self, LeaseMode::Readers | LeaseMode::Writers)
+    }
+
+    /// Whether a lease of this mode can coexist with another host's lease of mode `other`.
+    pub fn goes_with(self, other: LeaseMode) -> bool {
+        self == other && self.is_shared()
+    }
+
+    /// Its name in messages and on the command line.
+    pub fn name(self) -> &'static str {
+        match self {
+            LeaseMode::SingleNodeWriter => "single-node-writer",
+            LeaseMode::SingleNodeMultiWriter => "single-node-multi-writer",
+            LeaseMode::SingleNodePublisher => "single-node-publisher",
+            LeaseMode::Readers => "readers",
+            LeaseMode::Writers => "writers",
+        }
+    }
+}
+
+impl std::fmt::Display for LeaseMode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// Whether a volume's leases satisfy the invariants that the commands maintain.
+pub(crate) fn are_leases_sound(volume: &Volume) -> bool {
+    let leases = &volume.leases;
+    let by_host = leases.is_sorted_by(|a, b| a.host < b.host);
+    let beside = leases.array_windows().all(|[a, b]| a.mode.goes_with(b.mode));
+    let each = leases.iter().all(|lease| {
+        Some(lease.epoch) <= volume.last_epoch
+            && is_host_name(&lease.host)
+            && (lease.read_only || lease.mode != LeaseMode::Readers)
+    });
+    let mut epochs: Vec<Epoch> = leases.iter().map(|lease| lease.epoch).collect();
+    epochs.sort();
+    epochs.dedup();
+    by_host
+        && beside
+        && each
+        && epochs.len() == leases.len()
+        && leases.len() <= READERS_MAX
+        && (leases.is_empty() || volume.phase == VolumePhase::Ready && volume.trashed.is_none())
+}

@@ -1,0 +1,263 @@
+use std::collections::BTreeSet;
+
+use ballast_block::{GroupId, NodeId, PoolId, ReplicaId, ShardId};
+
+use crate::stored::Stored;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+pub struct Replica {
+    /// Its id, which is its Raft member id too.
+    #[stored(1, uint64)]
+    pub id: ReplicaId,
+    #[stored(2, uint64)]
+    pub group_id: GroupId,
+    #[stored(3, uint32)]
+    pub node: NodeId,
+    #[stored(4, bytes)]
+    pub pool: PoolId,
+    #[stored(5, enumeration)]
+    pub state: ReplicaState,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+pub enum ReplicaState {
+    #[stored(1)]
+    Creating,
+    #[stored(2)]
+    Ready,
+    /// Its pool was lost. It never votes again.
+    #[stored(3)]
+    Lost,
+    /// Its node has yet to remove it and confirm that.
+    #[stored(4)]
+    Removing,
+    /// Its pool confirmed the removal. Kept until all of the volume's replicas are removed, so that
+    /// a node that was away learns of the removal.
+    #[stored(5)]
+    Removed,
+}
+
+impl ReplicaState {
+    /// Whether a replica in this state serves, or will once it is made.
+    pub fn may_serve(self) -> bool {
+        matches!(self, ReplicaState::Creating | ReplicaState::Ready)
+    }
+}
+
+/// The Raft group that replicates a volume, with the group's replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+#[stored(flatten)]
+pub struct Part {
+    pub group_id: GroupId,
+    /// The group's *home*: the shard number of its first replica, and below feature level 6 of all.
+    /// The group's log names only the members' shards that differ from this, so it never changes.
+    pub shard: ShardId,
+    /// The replicas that count, lost ones included, in rising order. `changes` has the others.
+    pub replicas: Vec<ReplicaId>,
+    #[stored(omit_default)]
+    pub changes: Changes,
+    /// The newest [`crate::Volume::snapshot_revision`] that the group has reported as applied.
+    pub snapshots_reported: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
+pub struct Changes {
+    /// Raised by every step of every change. A command names the revision that its sender saw, so
+    /// one that is late or repeated does nothing.
+    #[stored(1, uint64)]
+    pub revision: u64,
+    #[stored(2, message)]
+    pub open: Option<Box<Change>>,
+    /// Replicas that have left the group, until their pools confirm that the data is gone.
+    #[stored(3, uint64)]
+    pub dropped: Vec<ReplicaId>,
+    /// Why the open change, or else the last one, was cancelled.
+    #[stored(4, enumeration)]
+    pub cancelled: Option<Cause>,
+    /// It is a new clone that is to have more replicas than its source. It is flattened first.
+    #[stored(5, bool)]
+    pub widening: bool,
+    /// A term and an index of the volume's log. A replica whose log ends before them may not know
+    /// of the last switch, so a recovery must not go by the voters that it names.
+    #[stored(6, uint64; 7, uint64)]
+    pub switched_at: (u64, u64),
+    /// With [`Cause::NotVerified`]: what the verification has found, for users.
+    #[stored(8, string)]
+    pub problem: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+pub struct Change {
+    /// The new replicas. They count for nothing yet.
+    #[stored(1, uint64)]
+    pub add: Vec<ReplicaId>,
+    /// The replicas that leave. They count until the change is closed.
+    #[stored(2, uint64)]
+    pub drop: Vec<ReplicaId>,
+    /// The volume's [`crate::Volume::replica_count`] afterwards.
+    #[stored(3, uint32)]
+    pub replica_count: u32,
+    /// About how much each new replica takes on its pool, with the clones that follow it.
+    #[stored(4, uint64)]
+    pub bytes: u64,
+    #[stored(5, enumeration)]
+    pub stage: Stage,
+    /// The newest term of the volume's group whose leader has taken a step.
+    #[stored(6, uint64)]
+    pub term: u64,
+    #[stored(7, enumeration, omit_default)]
+    pub motive: Motive,
+    /// An administrator lets it delete a replica with blocks that no replica can read.
+    #[stored(8, bool)]
+    pub skips_damaged: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Stored)]
+pub enum Motive {
+    /// A user asked for it. The others are the planner's, the most urgent first.
+    #[default]
+    #[stored(1)]
+    Asked,
+    /// A replica's node or pool is gone.
+    #[stored(2)]
+    Repair,
+    /// Its node is to be emptied.
+    #[stored(3)]
+    Drain,
+    /// Its user wants another number of them, or another class of disks.
+    #[stored(6)]
+    Goal,
+    /// It shares a zone or a rack with another one.
+    #[stored(4)]
+    Spread,
+    /// Its pool is fuller than others.
+    #[stored(5)]
+    Balance,
+}
+
+impl Motive {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Asked => "request",
+            Self::Repair => "repair",
+            Self::Drain => "drain",
+            Self::Goal => "goal",
+            Self::Spread => "spread",
+            Self::Balance => "balance",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+pub enum Stage {
+    /// The change only drops replicas, and one of them may have the only good copy of a block. So
+    /// the volume is verified first, which repairs such blocks. The volume's leader does nothing.
+    #[stored(5)]
+    Verifying,
+    /// The new replicas catch up.
+    #[stored(1)]
+    Filling,
+    /// They have caught up, and clones still rest on the replicas that leave.
+    #[stored(2)]
+    MovingClones,
+    /// A leader may change the voters, or has done so. Only its report tells which.
+    #[stored(3)]
+    Switching,
+    /// The voters stay as they are, and the leader removes the new replicas from the group.
+    #[stored(4)]
+    Cancelled,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+pub enum Cause {
+    #[stored(1)]
+    Asked,
+    /// A replica that it needs was lost with its pool.
+    #[stored(2)]
+    PoolLost,
+    /// The pool of a new replica has no space for it.
+    #[stored(3)]
+    NoSpace,
+    /// What made the planner begin it is over.
+    #[stored(4)]
+    NotNeeded,
+    /// The planner has stopped waiting for the new replica's node.
+    #[stored(5)]
+    Silent,
+    /// It would have dropped replicas, and the cluster was recovered.
+    #[stored(6)]
+    Recovered,
+    /// The pool of a new replica could not create it.
+    #[stored(7)]
+    NotCreated,
+    /// A replica could not be read, or the replicas differ: see [`Changes::problem`].
+    #[stored(8)]
+    NotVerified,
+    /// The volume needed a repair while it was being verified.
+    #[stored(9)]
+    Repair,
+}
+
+impl std::fmt::Display for Cause {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Cause::Asked => "an administrator asked for that",
+            Cause::PoolLost => "a pool that it needed was lost",
+            Cause::NoSpace => "the new replica's pool had no space for it",
+            Cause::NotNeeded => "it was not needed any more",
+            Cause::Silent => "the new replica's node did not answer",
+            Cause::Recovered => "the cluster was recovered",
+            Cause::NotCreated => "the new replica's pool could not create it: see that node's log",
+            Cause::NotVerified => "the replicas could not be verified",
+            Cause::Repair => "the volume needed a repair first",
+        })
+    }
+}
+
+impl Changes {
+    /// Why the open change, or else the last one, was cancelled, in words for users.
+    pub fn cancellation(&self) -> Option<String> {
+        self.cancelled.map(|cause| match self.problem.is_empty() {
+            true => cause.to_string(),
+            false => format!("{cause}: {}", self.problem),
+        })
+    }
+}
+
+impl Part {
+    pub fn is_verifying(&self) -> bool {
+        self.change().is_some_and(|change| change.stage == Stage::Verifying)
+    }
+
+    pub fn change(&self) -> Option<&Change> {
+        self.changes.open.as_deref()
+    }
+
+    pub fn joining(&self) -> &[ReplicaId] {
+        self.change().map_or(&[], |change| &change.add)
+    }
+
+    /// The replicas that the open change takes away, unless it is cancelled.
+    pub fn leaving(&self) -> &[ReplicaId] {
+        self.change()
+            .filter(|change| change.stage != Stage::Cancelled)
+            .map_or(&[], |change| &change.drop)
+    }
+
+    /// Whether the cluster can't tell who votes: the replicas before the open change, those after
+    /// it, or both.
+    pub fn is_switching(&self) -> bool {
+        self.change().is_some_and(|change| change.stage == Stage::Switching)
+    }
+
+    /// The replicas that count once the open change is done.
+    pub fn replicas_after(&self) -> BTreeSet<ReplicaId> {
+        let all = self.replicas.iter().chain(self.joining());
+        all.filter(|id| !self.leaving().contains(id)).copied().collect()
+    }
+
+    /// Every replica that has a record: those that count, that join, and that are dropped.
+    pub fn all_replicas(&self) -> impl Iterator<Item = ReplicaId> {
+        self.replicas.iter().chain(self.joining()).chain(&self.changes.dropped).copied()
+    }
+}

@@ -1,0 +1,109 @@
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::str::FromStr;
+
+use crate::limits::REVOCATIONS_MAX;
+use crate::stored::{StateProblem, Stored, entries, stored_as};
+
+/// Upper bound of the encoded length of a revocation without its identity, and of all else.
+const RECORD_BYTES: usize = 40;
+
+/// What connections are for. TLS can be required for each kind by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Traffic {
+    /// Between nodes.
+    Peers,
+    /// The gRPC interface.
+    Admin,
+    /// NBD and NVMe.
+    Hosts,
+}
+
+stored_as!(Traffic => String, |traffic| traffic.to_string(), |name| {
+    name.parse().map_err(|_| StateProblem::UnknownNumber)
+});
+
+impl Traffic {
+    /// All kinds, in the order in which a cluster migrates.
+    pub const ALL: [Self; 3] = [Self::Peers, Self::Admin, Self::Hosts];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Peers => "peers",
+            Self::Admin => "admin",
+            Self::Hosts => "hosts",
+        }
+    }
+}
+
+impl fmt::Display for Traffic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl FromStr for Traffic {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let found = Self::ALL.into_iter().find(|traffic| traffic.name() == text);
+        found.ok_or_else(|| format!("{text:?} is no kind of traffic: use peers, admin or hosts"))
+    }
+}
+
+/// What holds for the certificates of one identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+#[stored(flatten)]
+pub struct Revocation {
+    /// When it was made, in milliseconds since 1970 by the proposer's wall clock.
+    pub at_ms: u64,
+    /// Certificates count that were issued in this second or later. `None`: none counts, because
+    /// whoever had one may be able to get another.
+    pub readmitted_from: Option<u64>,
+}
+
+impl Revocation {
+    /// The first second in which no certificate can have been issued before it.
+    pub fn next_second(&self) -> u64 {
+        self.at_ms / 1000 + 1
+    }
+}
+
+/// The cluster's rules. Identities are written `ROLE/NAME`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
+pub struct Rules {
+    /// The traffic that must have TLS, whatever the nodes' files allow.
+    #[stored(1, string)]
+    pub required: BTreeSet<Traffic>,
+    /// By identity.
+    #[stored(2, message, repeated, with = Revocations)]
+    pub revoked: BTreeMap<String, Revocation>,
+}
+
+entries!(Revocations(
+    #[stored(1, string)]
+    String,
+    #[stored(2, uint64; 3, uint64, optional)]
+    Revocation,
+));
+
+impl Rules {
+    /// Whether no certificate of the identity counts.
+    pub fn bars(&self, identity: &str) -> bool {
+        self.revoked.get(identity).is_some_and(|revocation| revocation.readmitted_from.is_none())
+    }
+
+    /// Whether the identity has a record, or there is room for one.
+    pub fn can_revoke(&self, identity: &str) -> bool {
+        self.revoked.len() < REVOCATIONS_MAX || self.revoked.contains_key(identity)
+    }
+
+    pub(crate) fn length_at_most(&self) -> usize {
+        let records = self.revoked.len() + usize::from(*self != Self::default());
+        records * RECORD_BYTES + self.revoked.keys().map(String::len).sum::<usize>()
+    }
+}
+
+pub fn identity_of_node(name: &str) -> String {
+    format!("node/{name}")
+}

@@ -1,0 +1,482 @@
+use ballast_block::{Epoch, Sequence, SnapshotId, VolumeId};
+use prost::Message;
+
+use super::{Content, Id, Volume};
+use crate::shared::SharedMap;
+use crate::stored::{Form, Record, StateProblem, Stored, load_distinct, stored_as};
+
+/// The form of the state's volumes and of a volume's snapshots: `store` leaves them out, and only
+/// [`crate::ClusterState::encode`] adds them. So a reply does not grow with the number of
+/// snapshots, and the state's length is known without a look at any snapshot.
+pub(crate) struct AddedByEncode;
+
+impl Form<Snapshots> for AddedByEncode {
+    type Record = Vec<Record<Snapshot>>;
+
+    fn store(_: &Snapshots) -> Self::Record {
+        Vec::new()
+    }
+
+    fn load(records: Self::Record) -> Result<Snapshots, StateProblem> {
+        let mut snapshots = Snapshots::default();
+        load_distinct(records, |snapshot| snapshots.put(snapshot))?;
+        Ok(snapshots)
+    }
+}
+
+/// A snapshot. Its data belongs to its volume's group.
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+pub struct Snapshot {
+    /// Its id. Never used again.
+    #[stored(1, bytes)]
+    pub id: SnapshotId,
+    /// The volume that it was taken of, which may be headless.
+    #[stored(skip)]
+    pub volume: VolumeId,
+    /// Its name: unique among the listed snapshots of the cluster. Empty for a hidden one.
+    #[stored(2, string)]
+    pub name: String,
+    #[stored(3, enumeration)]
+    pub phase: SnapshotPhase,
+    #[stored(4, enumeration)]
+    pub listing: Listing,
+    /// When it was cut, milliseconds since 1970 by the wall clock of its volume's leader. Until
+    /// then, and below the level of cut times, when it was asked for. In a listed group, the
+    /// group's time.
+    #[stored(5, uint64)]
+    pub created_at_ms: u64,
+    /// The volume's size at the cut, in bytes. Until then, its size when the snapshot was asked
+    /// for.
+    #[stored(6, uint64)]
+    pub size_bytes: u64,
+    /// The volume's sequence at the cut. This and the next two fields are set once it is ready.
+    #[stored(7, uint64)]
+    pub sequence: Sequence,
+    #[stored(8, message, optional)]
+    pub content: SnapshotContent,
+    /// Approximate bytes that were written and not trimmed, those of the volume's base included.
+    #[stored(9, uint64)]
+    pub data_bytes: u64,
+    /// The volumes that rest on it or wait for its cut. Derived from their ancestries.
+    #[stored(skip)]
+    pub clones: u32,
+    /// The open jobs that read it. Derived from those.
+    #[stored(skip)]
+    pub jobs: u32,
+    /// The schedule that made it, and deletes it in time; else empty.
+    #[stored(13, string)]
+    pub schedule: String,
+    /// The group that it was cut with, until it is deleted. It is hidden while that is pending.
+    #[stored(14, message)]
+    pub group: Option<Id>,
+    /// Its readers' leases, sorted by host.
+    #[stored(10, message)]
+    pub leases: Vec<SnapshotLease>,
+    /// The volume's snapshot revision that asked for its cut or, once it is being deleted, for its
+    /// removal.
+    #[stored(11, uint64)]
+    pub revision: u64,
+    /// The state's revision after the last release of a lease of it; 0 = there was none.
+    #[stored(12, uint64)]
+    pub released_at: u64,
+    /// The request that made it, if that had an id.
+    #[stored(15, message)]
+    pub request: Option<Id>,
+}
+
+impl Snapshot {
+    pub fn is_listed(&self) -> bool {
+        self.listing == Listing::Listed
+    }
+
+    /// Whether a user, a clone, a job or a pending group needs it.
+    pub(crate) fn is_needed(&self) -> bool {
+        self.is_listed() || self.clones > 0 || self.jobs > 0 || self.group.is_some()
+    }
+
+    /// Whether hosts may read it.
+    pub fn is_readable(&self) -> bool {
+        self.is_listed() && self.phase == SnapshotPhase::Ready
+    }
+
+    pub fn lease(&self, host: &str) -> Option<&SnapshotLease> {
+        self.leases.iter().find(|lease| lease.host == host)
+    }
+
+    pub fn lease_of_epoch(&self, epoch: Epoch) -> Option<&SnapshotLease> {
+        self.leases.iter().find(|lease| lease.epoch == epoch)
+    }
+
+    fn is_open(&self) -> bool {
+        matches!(self.phase, SnapshotPhase::Cutting | SnapshotPhase::Deleting)
+    }
+
+    /// A hidden snapshot that the volume's next snapshot revision asks for.
+    pub(crate) fn cutting(id: SnapshotId, volume: &Volume, created_at_ms: u64) -> Self {
+        Self {
+            id,
+            volume: volume.id,
+            name: String::new(),
+            phase: SnapshotPhase::Cutting,
+            listing: Listing::Hidden,
+            created_at_ms,
+            size_bytes: volume.size_bytes,
+            sequence: Sequence(0),
+            content: SnapshotContent::Blank,
+            data_bytes: 0,
+            clones: 0,
+            jobs: 0,
+            schedule: String::new(),
+            group: None,
+            leases: Vec::new(),
+            revision: volume.snapshot_revision + 1,
+            released_at: 0,
+            request: None,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+pub enum SnapshotPhase {
+    /// Asked for; its volume's group has not reported the cut yet.
+    #[stored(1)]
+    Cutting,
+    /// It is cut, and never changes.
+    #[stored(2)]
+    Ready,
+    /// Nothing needs it; its volume's group has not reported its removal yet.
+    #[stored(3)]
+    Deleting,
+    /// After a recovery its volume's group does not have it. It can only be deleted.
+    #[stored(4)]
+    Lost,
+}
+
+/// Whether users see a snapshot. One that they don't see stays only while it is needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+pub enum Listing {
+    /// It has a name, and stays until it is deleted.
+    #[stored(1)]
+    Listed,
+    /// It was taken to clone a volume or to back it up, or its group is pending.
+    #[stored(2)]
+    Hidden,
+    /// Its user has deleted it, and its name is free.
+    #[stored(3)]
+    Deleted,
+}
+
+/// What a volume held when a snapshot was cut. A clone begins with the same record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum SnapshotContent {
+    /// No use had been declared.
+    #[default]
+    Blank,
+    /// A file system of this type.
+    Filesystem(String),
+    /// Data of another kind, or a file system that was not finished.
+    Raw,
+}
+
+stored_as!(SnapshotContent => Option<Content>, |content| Content::of(content), |record| {
+    Ok(record.map_or(Self::Blank, |content| content.fs_type.map_or(Self::Raw, Self::Filesystem)))
+});
+
+/// A host's right to read a snapshot. It keeps the snapshot from being deleted.
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+pub struct SnapshotLease {
+    #[stored(1, string)]
+    pub host: String,
+    /// Unique in the cluster for ever, also among the leases of volumes.
+    #[stored(2, uint64)]
+    pub epoch: Epoch,
+    /// When it was requested, milliseconds since 1970 by the proposer's wall clock.
+    #[stored(3, uint64)]
+    pub acquired_at_ms: u64,
+}
+
+/// The snapshots of one volume, in every phase and listing. Copies share them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Snapshots {
+    all: SharedMap<SnapshotId, Snapshot>,
+    open: SharedMap<SnapshotId, ()>,
+    encoded_bytes: usize,
+}
+
+impl Snapshots {
+    pub fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub fn get(&self, id: SnapshotId) -> Option<&Snapshot> {
+        self.all.get(&id)
+    }
+
+    /// All of them, by id.
+    pub fn iter(&self) -> impl Iterator<Item = &Snapshot> {
+        self.all.iter().map(|(_, snapshot)| snapshot)
+    }
+
+    /// All of them, in the order of their cuts.
+    pub fn oldest_first(&self) -> Vec<&Snapshot> {
+        let mut all: Vec<&Snapshot> = self.iter().collect();
+        all.sort_by_key(|snapshot| {
+            (snapshot.phase == SnapshotPhase::Cutting, snapshot.sequence, snapshot.revision)
+        });
+        all
+    }
+
+    /// Those that the volume's group has yet to cut or to remove, by id.
+    pub fn open(&self) -> impl Iterator<Item = &Snapshot> {
+        self.open.iter().map(|(id, ())| self.get(*id).expect("open ones are among all"))
+    }
+
+    /// The length of their records in the encoded state.
+    pub(crate) fn encoded_bytes(&self) -> usize {
+        self.encoded_bytes
+    }
+
+    /// Adds or replaces a record, and returns the one replaced.
+    pub(crate) fn put(&mut self, snapshot: Snapshot) -> Option<Snapshot> {
+        match snapshot.is_open() {
+            true => self.open.insert(snapshot.id, ()),
+            false => self.open.remove(&snapshot.id),
+        };
+        self.encoded_bytes += encoded_bytes(&snapshot);
+        let before = self.all.insert(snapshot.id, snapshot);
+        self.encoded_bytes -= before.as_ref().map_or(0, encoded_bytes);
+        before
+    }
+
+    /// Names the volume in each snapshot, whose stored record leaves the volume out.
+    pub(crate) fn set_volume(&mut self, volume: VolumeId) {
+        self.all.values_mut().for_each(|snapshot| snapshot.volume = volume);
+    }
+
+    pub(crate) fn remove(&mut self, id: SnapshotId) {
+        self.open.remove(&id);
+        self.encoded_bytes -= self.all.remove(&id).as_ref().map_or(0, encoded_bytes);
+    }
+}
+
+/// What a snapshot adds to its volume's record: a tag of one byte, a length, and its own record.
+fn encoded_bytes(snapshot: &Snapshot) -> usize {
+    let bytes = snapshot.store().encoded_len();
+    1 + prost::length_delimiter_len(bytes) + bytes
+}
+
+/// What a clone was made from. It outlives the source, so that a repeated request is recognised.
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+pub struct Ancestry {
+    /// What was asked for. It need not be the base.
+    #[stored(1, message)]
+    pub source: Source,
+    /// The name that the source had.
+    #[stored(2, string)]
+    pub source_name: String,
+    /// The size that the clone was given first, in bytes. It is founded larger if its source grew
+    /// before the cut.
+    #[stored(3, uint64)]
+    pub asked_bytes: u64,
+    /// What its replicas begin with.
+    #[stored(4, bytes; 5, message, optional; 6, bool)]
+    pub start: Start,
+    /// The request that made it, if that had an id.
+    #[stored(7, message)]
+    pub request: Option<Id>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    Snapshot(SnapshotId),
+    /// A volume, at a moment after the request.
+    Volume(VolumeId),
+}
+
+#[derive(PartialEq, Message)]
+pub(crate) struct SourceRecord {
+    #[prost(bytes = "vec", tag = "1")]
+    id: Vec<u8>,
+    #[prost(bool, tag = "2")]
+    is_volume: bool,
+}
+
+impl Stored for Source {
+    type Record = SourceRecord;
+
+    fn store(&self) -> SourceRecord {
+        match self {
+            Self::Snapshot(id) => SourceRecord { id: id.store(), is_volume: false },
+            Self::Volume(id) => SourceRecord { id: id.store(), is_volume: true },
+        }
+    }
+
+    fn load(SourceRecord { id, is_volume }: SourceRecord) -> Result<Self, StateProblem> {
+        match is_volume {
+            true => VolumeId::load(id).map(Self::Volume),
+            false => SnapshotId::load(id).map(Self::Snapshot),
+        }
+    }
+}
+
+/// What a clone's replicas begin with.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// Unknown until this snapshot is cut. No replica is made before.
+    Awaited(SnapshotId),
+    /// Nothing: the source had never been written, or the clone is being removed.
+    Blank,
+    /// A snapshot, which it reads wherever it has not written.
+    Based(Base),
+    /// A snapshot that it has copied and that may be gone. Its log still begins with it.
+    Flattened(Base),
+}
+
+impl Start {
+    /// The snapshot that must stay for the clone.
+    pub fn held(&self) -> Option<SnapshotId> {
+        match self {
+            Start::Awaited(snapshot) | Start::Based(Base { snapshot, .. }) => Some(*snapshot),
+            Start::Blank | Start::Flattened(_) => None,
+        }
+    }
+}
+
+impl Stored for Start {
+    /// The awaited snapshot, the base, and whether the clone is flattened.
+    type Record = (Vec<u8>, Option<Record<Base>>, bool);
+
+    fn store(&self) -> Self::Record {
+        match self {
+            Self::Awaited(snapshot) => (snapshot.store(), None, false),
+            Self::Blank => (Vec::new(), None, false),
+            Self::Based(base) => (Vec::new(), Some(base.store()), false),
+            Self::Flattened(base) => (Vec::new(), Some(base.store()), true),
+        }
+    }
+
+    fn load((awaited, base, is_flattened): Self::Record) -> Result<Self, StateProblem> {
+        match base {
+            Some(base) if is_flattened => Base::load(base).map(Self::Flattened),
+            Some(base) => Base::load(base).map(Self::Based),
+            None if awaited.is_empty() => Ok(Self::Blank),
+            None => SnapshotId::load(awaited).map(Self::Awaited),
+        }
+    }
+}
+
+/// The snapshot that a clone rests on.
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+pub struct Base {
+    /// The snapshot's volume. It has a replica on every pool that has one of the clone.
+    #[stored(1, bytes)]
+    pub volume: VolumeId,
+    #[stored(2, bytes)]
+    pub snapshot: SnapshotId,
+    #[stored(3, uint64)]
+    pub size_bytes: u64,
+    /// How many bases lie below the clone, this one included.
+    #[stored(4, uint32)]
+    pub depth: u32,
+    /// What the clone holds at first.
+    #[stored(5, message, optional)]
+    pub content: SnapshotContent,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
+pub struct Rewrites {
+    #[stored(1, message)]
+    pub rollback: Option<Box<Rollback>>,
+    /// A flatten that has not ended. It waits while a rollback runs.
+    #[stored(2, message)]
+    pub flatten: Option<Flatten>,
+    /// The sequence at which a flatten has ended. The head, and snapshots from this sequence on,
+    /// read no base.
+    #[stored(3, uint64)]
+    pub flattened: Option<Sequence>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+pub struct Rollback {
+    /// How many rollbacks of the volume were asked for, this one included.
+    #[stored(1, uint64)]
+    pub count: u64,
+    /// The snapshot revision that asked for it.
+    #[stored(2, uint64)]
+    pub number: u64,
+    /// The snapshot whose contents the volume gets.
+    #[stored(3, bytes)]
+    pub to: SnapshotId,
+    #[stored(4, string)]
+    pub to_name: String,
+    /// The name of the snapshot that keeps what the volume held before.
+    #[stored(5, string)]
+    pub kept_as: Option<String>,
+    /// See [`crate::RollbackVolume::skip_damaged`].
+    #[stored(6, bool)]
+    pub skip_damaged: bool,
+    #[stored(7, enumeration)]
+    pub phase: RollbackPhase,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+pub enum RollbackPhase {
+    /// The volume's group has not reported its end. The volume gets no lease and no snapshot.
+    #[stored(1)]
+    Running,
+    /// The volume got the snapshot's contents.
+    #[stored(2)]
+    Done,
+    /// The volume was deleted, or a recovery has lost the snapshot.
+    #[stored(3)]
+    Abandoned,
+}
+
+/// A flatten that has not ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+pub struct Flatten {
+    /// The snapshot revision that asked for it.
+    #[stored(1, uint64)]
+    pub number: u64,
+    /// See [`crate::FlattenVolume::skip_damaged`].
+    #[stored(2, bool)]
+    pub skip_damaged: bool,
+    /// See [`crate::FlattenVolume::adds_bytes`].
+    #[stored(3, uint64)]
+    pub adds_bytes: u64,
+}
+
+impl Rewrites {
+    pub fn rollbacks(&self) -> u64 {
+        self.rollback.as_ref().map_or(0, |last| last.count)
+    }
+
+    pub fn rolling_back(&self) -> Option<&Rollback> {
+        self.rollback.as_deref().filter(|last| last.phase == RollbackPhase::Running)
+    }
+
+    /// The number of the rewrite that the volume's group is to run.
+    pub fn open(&self) -> Option<u64> {
+        self.rolling_back()
+            .map(|rollback| rollback.number)
+            .or(self.flatten.map(|flatten| flatten.number))
+    }
+
+    /// The volume is deleted.
+    pub(crate) fn abandon(&mut self) {
+        self.end_rollback(RollbackPhase::Abandoned);
+        self.flatten = None;
+    }
+
+    pub(crate) fn end_rollback(&mut self, phase: RollbackPhase) {
+        if let Some(last) =
+            self.rollback.as_mut().filter(|rollback| rollback.phase == RollbackPhase::Running)
+        {
+            last.phase = phase;
+        }
+    }
+}
