@@ -382,7 +382,7 @@ impl<V: Stored + Clone> Stored for SharedMap<u64, V> {
     }
 }
 
-/// A contradiction in a state. None can come about by [`ClusterState::apply`].
+/// A contradiction in a state. None can come about by [`crate::ClusterState::apply`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StateProblem {
     #[error("an id is not 16 bytes")]

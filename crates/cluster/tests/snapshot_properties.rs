@@ -317,6 +317,7 @@ impl World {
         let id = volume.id.as_bytes()[0];
         Some(match (step, volume.part.change()?.stage) {
             (Step::Cancel, _) => cancel(state, id),
+            (_, Stage::Verifying) => volume.change_command(replicas::Step::Verified),
             (Step::GiveBack, _) => members(state, id, 1, false),
             (_, Stage::Filling) => approval(state, id, 1),
             (_, Stage::MovingClones) => {

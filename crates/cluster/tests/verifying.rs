@@ -70,6 +70,9 @@ fn only_the_verdict_continues_the_change() {
     begin(&mut state, 2, Wish::Count(1));
     take(&mut state, |state| volume(state, 2).change_command(Step::Verified));
     switch(&mut state, 2);
+    for replica in volume(&state, 2).part.changes.dropped {
+        checked(&mut state, ReplicaCommand::Removed { replica }.into());
+    }
     let observed =
         Observed { in_sync: all_well().in_sync.into_iter().rev().collect(), ..all_well() };
     let reduction = plan(&state, &volume(&state, 1), Wish::Count(1), &observed).unwrap().unwrap();

@@ -162,15 +162,19 @@ impl ClusterState {
             match said.get(&node).and_then(Option::as_ref) {
                 None if without.contains(&node) || serves_nothing && away.next().is_none() => {}
                 None => in_the_way.push(InTheWay::Silent(node)),
-                Some(it) if it.known < to => in_the_way.push(InTheWay::OldProgram(node, it.known)),
-                Some(it) => {
-                    if it.level_max < to {
-                        in_the_way.push(InTheWay::Configured(node, it.level_max));
+                Some(report) if report.known < to => {
+                    in_the_way.push(InTheWay::OldProgram(node, report.known))
+                }
+                Some(report) => {
+                    if report.level_max < to {
+                        in_the_way.push(InTheWay::Configured(node, report.level_max));
                     }
-                    in_the_way.extend(away.map(|pool| match it.starts.contains_key(&pool.id) {
-                        true => InTheWay::StartUnconfirmed(node, pool.id),
-                        false => InTheWay::PoolAway(node, pool.id),
-                    }));
+                    in_the_way.extend(away.map(
+                        |pool| match report.starts.contains_key(&pool.id) {
+                            true => InTheWay::StartUnconfirmed(node, pool.id),
+                            false => InTheWay::PoolAway(node, pool.id),
+                        },
+                    ));
                 }
             }
         }

@@ -179,7 +179,7 @@ fn confirm(state: &mut ClusterState, command: Confirm) -> Result<bool, Error> {
     let Confirm { id, name, cuts, schedule, request } = command;
     check_snapshot_name(&name)?;
     match state.snapshot_groups.by_name(&name) {
-        Some(it) if it.id == id => return Ok(false),
+        Some(group) if group.id == id => return Ok(false),
         Some(_) => return Err(SnapshotGroupError::SnapshotGroupNameTaken(name).into()),
         None => {}
     }
@@ -228,10 +228,7 @@ fn member_name(state: &ClusterState, group: &str, member: &Snapshot) -> String {
         let room = NAME_BYTES_MAX - end.len() - 1;
         format!("{}-{end}", &plain[..plain.len().min(room)])
     });
-    let mut names = [plain.clone()].into_iter().chain(others);
-    names
-        .find(|name| is_name(name) && state.snapshot_by_name(name).is_none())
-        .expect("they never end")
+    state.free_snapshot_name([plain.clone()].into_iter().chain(others).filter(|name| is_name(name)))
 }
 
 /// Removes a pending group, and returns its members, which the caller must store anew.

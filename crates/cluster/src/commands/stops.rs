@@ -129,7 +129,9 @@ pub fn check_domain(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> Result<()
         return Err(StopError::TwoFailureDomains { name, other: other.name.clone() }.into());
     }
     match state.nodes().filter(|node| node.maintenance.is_some()).find(is_apart) {
-        Some(it) => Err(StopError::OtherNodeInMaintenance { name, other: it.name.clone() }.into()),
+        Some(other) => {
+            Err(StopError::OtherNodeInMaintenance { name, other: other.name.clone() }.into())
+        }
         None => Ok(()),
     }
 }

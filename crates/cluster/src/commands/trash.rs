@@ -148,7 +148,7 @@ fn restore(
 ) -> Result<Effect, Error> {
     check_volume_name(&name)?;
     match state.volume_by_name(&name) {
-        Some(it) if it.id == id => Ok(Effect::volume(it, false)),
+        Some(volume) if volume.id == id => Ok(Effect::volume(volume, false)),
         _ if !has(state, id, deleted_at) => Err(TrashError::NotInTrash(id.to_string()).into()),
         Some(_) => Err(TrashError::VolumeNameTaken(name).into()),
         None => {

@@ -431,8 +431,8 @@ fn check_goal(state: &ClusterState, before: &Volume, after: &Volume) -> Result<(
     }
     let is_wider =
         |clone: &&Volume| !clone.part.changes.widening && clone.replicas_wanted() > wanted;
-    if let Some(it) = clones_of(state, after).into_iter().find(is_wider) {
-        let (clone, has) = (handle(it), it.replicas_wanted());
+    if let Some(wider) = clones_of(state, after).into_iter().find(is_wider) {
+        let (clone, has) = (handle(wider), wider.replicas_wanted());
         return Err(ReplicaError::CloneHasMoreReplicas { volume, count: wanted, clone, has }.into());
     }
     let can_hold = |node: &&Node| {
@@ -452,15 +452,15 @@ fn check_goal(state: &ClusterState, before: &Volume, after: &Volume) -> Result<(
 }
 
 /// Clones move with their source, so they ask for its class. One may be flattened before that.
-fn pass_class_on(state: &mut ClusterState, source: VolumeId, disks: Option<DiskClass>) {
+fn pass_class_on(state: &mut ClusterState, source: VolumeId, class: Option<DiskClass>) {
     let clones =
         Vec::from_iter(clones_of(state, &state.volumes[&source]).iter().map(|clone| clone.id));
     for id in clones {
         let mut clone = state.volumes[&id].clone();
-        (clone.disks, clone.goal.moves_to_class) = (disks, true);
+        (clone.disks, clone.goal.moves_to_class) = (class, true);
         clone.goal = goal_left(state, &clone);
         state.volumes.insert(id, clone);
-        pass_class_on(state, id, disks);
+        pass_class_on(state, id, class);
     }
 }
 
@@ -469,11 +469,11 @@ fn pass_class_on(state: &mut ClusterState, source: VolumeId, disks: Option<DiskC
 pub(crate) fn end_goal_with_change(state: &mut ClusterState, id: VolumeId) {
     let volume = state.volumes.get_mut(&id).expect("the caller found it");
     match volume.part.change() {
-        Some(it) if it.motive == Motive::Goal => {
+        Some(change) if change.motive == Motive::Goal => {
             volume.goal.replicas = None;
             end_goal_of_class(state, id);
         }
-        Some(it) if it.replica_count != volume.replica_count => volume.goal.replicas = None,
+        Some(change) if change.replica_count != volume.replica_count => volume.goal.replicas = None,
         _ => volume.end_goal_of_fewer(),
     }
 }

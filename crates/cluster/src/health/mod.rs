@@ -46,7 +46,7 @@ pub struct Observation {
     /// The replicas that are behind and get no further, and for how long. Only for a status.
     pub standing_still: BTreeMap<ReplicaId, Duration>,
     /// For the planner: the volumes whose failed verification may be tried again, each with the
-    /// [`Changes::revision`] that the failure has left. The others' goals wait.
+    /// `Changes::revision` that the failure has left. The others' goals wait.
     pub rested: BTreeMap<VolumeId, u64>,
 }
 

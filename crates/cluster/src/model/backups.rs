@@ -149,7 +149,7 @@ pub struct BackupWork {
     /// Empty if a user has asked.
     #[prost(string, tag = "2")]
     pub schedule: String,
-    /// That of a [`super::NamedBackup`].
+    /// That of a [`NamedBackup`].
     #[prost(string, optional, tag = "3")]
     pub name: Option<String>,
     /// Its volume is demoted.
@@ -420,8 +420,8 @@ impl Job {
     /// Whether an application may be down until it has ended, or a standby falls behind.
     pub fn is_urgent(&self) -> bool {
         match self.what() {
-            Work::Backup(it) => it.is_final,
-            Work::Restore(it) => it.tested_by.is_none(),
+            Work::Backup(work) => work.is_final,
+            Work::Restore(work) => work.tested_by.is_none(),
             Work::Follow(_) | Work::Promote(_) => true,
             Work::Edit(_) | Work::Check(_) => false,
         }
@@ -441,9 +441,9 @@ impl Job {
     /// The snapshot that stays until it has ended.
     pub fn snapshot(&self) -> Option<SnapshotId> {
         match self.what() {
-            Work::Backup(it) => it.snapshot.map(Id::snapshot),
-            Work::Restore(it) => it.tested_by.map(Id::snapshot),
-            Work::Follow(it) => it.base.map(|base| base.snapshot.snapshot()),
+            Work::Backup(work) => work.snapshot.map(Id::snapshot),
+            Work::Restore(work) => work.tested_by.map(Id::snapshot),
+            Work::Follow(work) => work.base.map(|base| base.snapshot.snapshot()),
             Work::Edit(_) | Work::Check(_) | Work::Promote(_) => None,
         }
     }
@@ -485,7 +485,7 @@ pub struct Backups {
     pub(crate) orphans: SharedMap<(String, Id), Orphan>,
 }
 
-/// The same, as it is stored.
+/// The stored form of [`Backups`].
 #[derive(Clone, PartialEq, Message)]
 pub struct BackupsRecord {
     #[prost(message, repeated, tag = "1")]
@@ -718,7 +718,7 @@ impl Together {
         let (mut gaps, at_ms) = (self.gaps.clone(), self.last_ms);
         match gaps.last_mut().filter(|_| self.follows_gap) {
             _ if self.missing == 0 => {}
-            Some(it) => (it.from_ms, it.to_ms) = (it.from_ms.min(at_ms), it.to_ms.max(at_ms)),
+            Some(gap) => (gap.from_ms, gap.to_ms) = (gap.from_ms.min(at_ms), gap.to_ms.max(at_ms)),
             None => gaps.push(Gap { from_ms: at_ms, to_ms: at_ms }),
         }
         gaps

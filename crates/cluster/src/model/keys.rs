@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use ballast_block::{KeyId, PoolId, VolumeId};
 use prost::Message;
 
-use crate::stored::{Form, Keyed, Stored, entries, stored_as};
+use crate::stored::{Keyed, Stored, entries, stored_as};
 
 /// The wrapping keys, by name.
 pub type Keys = BTreeMap<String, Key>;

@@ -56,7 +56,7 @@ pub struct Part {
     pub replicas: Vec<ReplicaId>,
     #[stored(omit_default)]
     pub changes: Changes,
-    /// The newest [`Volume::snapshot_revision`] that the group has reported as applied.
+    /// The newest [`crate::Volume::snapshot_revision`] that the group has reported as applied.
     pub snapshots_reported: u64,
 }
 
@@ -94,7 +94,7 @@ pub struct Change {
     /// The replicas that leave. They count until the change is closed.
     #[stored(2, uint64)]
     pub drop: Vec<ReplicaId>,
-    /// The volume's [`Volume::replica_count`] afterwards.
+    /// The volume's [`crate::Volume::replica_count`] afterwards.
     #[stored(3, uint32)]
     pub replica_count: u32,
     /// About how much each new replica takes on its pool, with the clones that follow it.

@@ -3,7 +3,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::limits::REVOCATIONS_MAX;
-use crate::stored::{Form, StateProblem, Stored, entries, stored_as};
+use crate::stored::{StateProblem, Stored, entries, stored_as};
 
 /// Upper bound of the encoded length of a revocation without its identity, and of all else.
 const RECORD_BYTES: usize = 40;

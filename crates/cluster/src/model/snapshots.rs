@@ -6,8 +6,8 @@ use crate::shared::SharedMap;
 use crate::stored::{Form, Record, StateProblem, Stored, load_distinct, stored_as};
 
 /// The form of the state's volumes and of a volume's snapshots: `store` leaves them out, and only
-/// [`ClusterState::encode`] adds them. So a reply does not grow with the number of snapshots, and
-/// the state's length is known without a look at any snapshot.
+/// [`crate::ClusterState::encode`] adds them. So a reply does not grow with the number of
+/// snapshots, and the state's length is known without a look at any snapshot.
 pub(crate) struct AddedByEncode;
 
 impl Form<Snapshots> for AddedByEncode {
@@ -416,7 +416,7 @@ pub struct Rollback {
     /// The name of the snapshot that keeps what the volume held before.
     #[stored(5, string)]
     pub kept_as: Option<String>,
-    /// See [`RollbackVolume::skip_damaged`].
+    /// See [`crate::RollbackVolume::skip_damaged`].
     #[stored(6, bool)]
     pub skip_damaged: bool,
     #[stored(7, enumeration)]
@@ -442,10 +442,10 @@ pub struct Flatten {
     /// The snapshot revision that asked for it.
     #[stored(1, uint64)]
     pub number: u64,
-    /// See [`FlattenVolume::skip_damaged`].
+    /// See [`crate::FlattenVolume::skip_damaged`].
     #[stored(2, bool)]
     pub skip_damaged: bool,
-    /// See [`FlattenVolume::adds_bytes`].
+    /// See [`crate::FlattenVolume::adds_bytes`].
     #[stored(3, uint64)]
     pub adds_bytes: u64,
 }

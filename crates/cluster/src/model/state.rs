@@ -371,6 +371,11 @@ impl ClusterState {
         self.snapshot(*self.snapshot_names.get(name)?)
     }
 
+    /// The first of the endless `names` that no listed snapshot has.
+    pub(crate) fn free_snapshot_name(&self, mut names: impl Iterator<Item = String>) -> String {
+        names.find(|name| self.snapshot_by_name(name).is_none()).expect("the names never end")
+    }
+
     /// Adds or replaces a record, and keeps the indexes in step.
     pub(crate) fn put_snapshot(&mut self, snapshot: Snapshot) {
         let volume = self.volumes.get_mut(&snapshot.volume).expect("the caller found it");

@@ -92,9 +92,9 @@ pub enum Turn {
     Due(Command),
     /// Other moves come first.
     Queued,
-    /// The change is open, in [`Stage::Verifying`].
+    /// The change is open, in `Stage::Verifying`.
     Verifying,
-    /// The move drops replicas, and the cluster's feature level lacks [`Stage::Verifying`]. The
+    /// The move drops replicas, and the cluster's feature level lacks `Stage::Verifying`. The
     /// caller verifies the volume, and then begins the change.
     AfterVerifying,
     /// It does not begin yet.

@@ -48,7 +48,7 @@ pub(super) fn ask(state: &mut ClusterState, ask: Ask) -> Result<bool, Error> {
     let restore = state.backups.open().filter(is_beside).find(|other| other.restore().is_some());
     match (job.what(), restore) {
         (Work::Restore(_), _) => unreachable!("a restore comes with its volume"),
-        (Work::Edit(it), Some(restore)) if it.edit() != Edit::Undelete => {
+        (Work::Edit(work), Some(restore)) if work.edit() != Edit::Undelete => {
             return Err(BackupError::BeingRestored { job: restore.number }.into());
         }
         (Work::Backup(BackupWork { snapshot: None, .. }), _) => {

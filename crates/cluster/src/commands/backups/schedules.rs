@@ -111,8 +111,8 @@ pub(super) fn set(state: &mut ClusterState, command: SetSchedule) -> Result<bool
 pub(super) fn delete(state: &mut ClusterState, seen: &Seen) -> Result<bool, Error> {
     match state.backups.schedules.get(&seen.name) {
         None if seen.revision != 0 => return Ok(false),
-        Some(it) if it.seen() != *seen => {
-            return Err(BackupError::ScheduleMovedOn(it.name.clone()).into());
+        Some(schedule) if schedule.seen() != *seen => {
+            return Err(BackupError::ScheduleMovedOn(schedule.name.clone()).into());
         }
         _ => {}
     }
@@ -171,7 +171,7 @@ fn ask_for_backups(
     }
     let work = BackupWork { schedule: run.schedule.name.clone(), ..BackupWork::default() };
     let is_own =
-        |job: &&Job| matches!(job.what(), Work::Backup(it) if it.schedule == work.schedule);
+        |job: &&Job| matches!(job.what(), Work::Backup(other) if other.schedule == work.schedule);
     let busy =
         BTreeSet::from_iter(state.backups.open().filter(is_own).filter_map(|job| job.volume));
     for volume in volumes.iter().filter(|id| !busy.contains(&id.0.into())) {
@@ -224,11 +224,11 @@ fn snapshot_name(state: &ClusterState, schedule: &str, volume: &str, at_ms: u64)
     let stamp = calendar::stamp(at_ms);
     let ends =
         [stamp.clone()].into_iter().chain((2_u64..).map(|number| format!("{stamp}-{number}")));
-    let mut names = ends.map(|end| {
+    let names = ends.map(|end| {
         let room = NAME_BYTES_MAX - schedule.len() - end.len() - 2;
         format!("{schedule}-{}-{end}", &volume[..volume.len().min(room)])
     });
-    names.find(|name| state.snapshot_by_name(name).is_none()).expect("the names never end")
+    state.free_snapshot_name(names)
 }
 
 /// The volume's snapshots that their schedules no longer keep. Only ready ones count.

@@ -31,7 +31,7 @@ use crate::model::{
 };
 use crate::stored::Stored;
 
-/// See [`PoolCommand::Booted`].
+/// A node's report that it has opened a pool.
 ///
 /// A counter that is not newer than the known one means that the pool's contents were rolled back
 /// (hazard **amnesia**): the pool and its replicas are lost. Two cases must not be mistaken for
@@ -40,7 +40,7 @@ use crate::stored::Stored;
 /// is lost only if the process is alive to echo it ([`NodeBooted::told`]).
 ///
 /// The counter alone is not enough: it grows with each start, even of a pool that was refused. The
-/// marks do not: see [`crate::records::Pool::mark`] and `docs/internals/disk-format.md`.
+/// marks do not: see [`Pool::mark`] and `docs/internals/disk-format.md`.
 #[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub struct NodeBooted {
     #[stored(1, uint32)]

@@ -177,8 +177,8 @@ pub(crate) fn check_begin(
     check_replica_count(&volume.name, count)?;
     let is_wider = |clone: &&Volume| add.is_empty() && clone.replica_count_max() > count;
     match clones_of(state, volume).into_iter().find(is_wider) {
-        Some(it) => {
-            let (clone, has) = (handle(it), it.replica_count_max());
+        Some(wider) => {
+            let (clone, has) = (handle(wider), wider.replica_count_max());
             Err(ReplicaError::CloneHasMoreReplicas { volume: name(), count, clone, has }.into())
         }
         None => Ok(count),

@@ -82,7 +82,9 @@ impl ClusterState {
     fn note_cut(&mut self, id: VolumeId, revision: u64, cut: CutReport, at_ms: u64) -> bool {
         let Some(volume) = self.ready(id) else { return false };
         let asked = match self.snapshot(cut.snapshot) {
-            Some((_, it)) if it.volume == id && it.phase == SnapshotPhase::Cutting => it.clone(),
+            Some((_, known)) if known.volume == id && known.phase == SnapshotPhase::Cutting => {
+                known.clone()
+            }
             Some(_) => return false,
             None => Snapshot {
                 name: self.name_for_adopted(cut.snapshot),
@@ -110,8 +112,8 @@ impl ClusterState {
 
     pub(crate) fn name_for_adopted(&self, id: SnapshotId) -> String {
         let numbered = (2_u64..).map(|number| format!("recovered-{id}-{number}"));
-        let mut names = [format!("recovered-{id}")].into_iter().chain(numbered);
-        names.find(|name| self.snapshot_by_name(name).is_none()).expect("the names never end")
+        let names = [format!("recovered-{id}")].into_iter().chain(numbered);
+        self.free_snapshot_name(names)
     }
 
     /// Drops a snapshot that the group has deleted. One that it should have is lost.

@@ -141,11 +141,11 @@ fn target<'a>(
 }
 
 fn name_for_present(state: &ClusterState, volume: &Volume) -> String {
-    let mut names = (volume.rewrites.rollbacks() + 1..).map(|count| {
+    let names = (volume.rewrites.rollbacks() + 1..).map(|count| {
         let end = format!("-before-rollback-{count}");
         volume.name.chars().take(NAME_BYTES_MAX - end.len()).chain(end.chars()).collect::<String>()
     });
-    names.find(|name| state.snapshot_by_name(name).is_none()).expect("the names never end")
+    state.free_snapshot_name(names)
 }
 
 pub(crate) fn flatten(state: &mut ClusterState, command: &FlattenVolume) -> Result<Effect, Error> {

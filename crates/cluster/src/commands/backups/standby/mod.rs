@@ -206,12 +206,11 @@ fn cut_named(
     let (id, random) = (command.volume.volume(), command.random.snapshot());
     // The pools' fill does not matter: a standby must be able to follow, and to fail back.
     let draft = state.draft_snapshot_of_any(id, random, command.at_ms)?;
-    let mut names = (number..).map(|number| {
+    let names = (number..).map(|number| {
         let (name, end) = (&state.volumes[&id].name, format!("-{word}-{number}"));
         format!("{}{end}", &name[..name.len().min(NAME_BYTES_MAX - end.len())])
     });
-    let name =
-        names.find(|name| state.snapshot_by_name(name).is_none()).expect("the names never end");
+    let name = state.free_snapshot_name(names);
     let snapshot = draft.id;
     state.ask_group(Snapshot { name, listing: Listing::Listed, ..draft });
     Ok(snapshot)

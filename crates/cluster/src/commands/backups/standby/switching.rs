@@ -99,10 +99,10 @@ pub(super) fn follow(
     let last = known.and_then(|series| series.last).filter(|_| is_same || before.is_none());
     let found = Found { good_ms: known.and_then(|series| series.found.good_ms), damaged: 0 };
     let (whole, begun) = match before {
-        Some(it) => {
+        Some(standby) => {
             // No catalog has this backup, which stands for those that the lost log has begun.
-            let begun = if it.is_in_doubt { vec![BackupId::default()] } else { it.begun };
-            (it.whole.map(|whole| Whole { is_kept: true, ..whole }), begun)
+            let begun = if standby.is_in_doubt { vec![BackupId::default()] } else { standby.begun };
+            (standby.whole.map(|whole| Whole { is_kept: true, ..whole }), begun)
         }
         None => {
             let snapshot = cut_named(state, command, ("before-follow", 1))?.0.into();
