@@ -2,22 +2,22 @@
 
 use tonic::{Response, Status};
 
-use crate::error::Refusal;
+use crate::error::CallError;
 
 /// Logs a call's result and converts it to a gRPC response.
 pub(crate) fn answer<T>(
     call: &'static str,
     about: &str,
-    result: Result<T, Refusal>,
+    result: Result<T, CallError>,
 ) -> Result<Response<T>, Status> {
     match result {
         Ok(answer) => {
             tracing::info!(call, about, "done");
             Ok(Response::new(answer))
         }
-        Err(refusal) => {
-            tracing::warn!(call, about, code = ?refusal.code(), %refusal, "refused");
-            Err(refusal.into())
+        Err(error) => {
+            tracing::warn!(call, about, code = ?error.code(), refusal = %error, "refused");
+            Err(error.into())
         }
     }
 }

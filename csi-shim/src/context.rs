@@ -9,7 +9,7 @@ use ballast_api::v1::LeaseMode;
 use ballast_attach::address::{Address, parse_addresses};
 use ballast_attach::names::{export_name, is_label};
 
-use crate::error::Refusal;
+use crate::error::CallError;
 
 const VOLUME: &str = "volume";
 const EPOCH: &str = "epoch";
@@ -20,19 +20,16 @@ const ADDRESSES: &str = "nbdAddresses";
 /// Everything that a node needs to attach a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublishContext {
-    /// The volume's name.
     pub volume: String,
     /// The lease's epoch, which is its fencing token.
     pub epoch: u64,
     pub mode: LeaseMode,
-    /// Whether the lease forbids writes.
     pub read_only: bool,
     /// NBD addresses, best first. If empty, the node must have its own configured.
     pub addresses: Vec<Address>,
 }
 
 impl PublishContext {
-    /// Encodes the context for the wire.
     pub fn to_map(&self) -> BTreeMap<String, String> {
         let addresses: Vec<String> = self.addresses.iter().map(Address::to_string).collect();
         let pairs = [
@@ -46,17 +43,14 @@ impl PublishContext {
     }
 
     /// Parses the map that the orchestrator passes back.
-    ///
-    /// # Errors
-    /// INVALID_ARGUMENT for a missing or malformed value.
-    pub fn parse(map: &BTreeMap<String, String>) -> Result<PublishContext, Refusal> {
+    pub fn parse(map: &BTreeMap<String, String>) -> Result<PublishContext, CallError> {
         let text = |key: &'static str| {
             map.get(key).map(String::as_str).ok_or_else(|| {
-                Refusal::ContextInvalid(format!("{key} is missing: publish the volume first"))
+                CallError::ContextInvalid(format!("{key} is missing: publish the volume first"))
             })
         };
         let wrong =
-            |key: &str, value: &str| Refusal::ContextInvalid(format!("{key} can't be {value:?}"));
+            |key: &str, value: &str| CallError::ContextInvalid(format!("{key} can't be {value:?}"));
         let (epoch, mode, read_only) = (text(EPOCH)?, text(MODE)?, text(READ_ONLY)?);
         let addresses = map.get(ADDRESSES).map_or_default(String::as_str);
         let volume = text(VOLUME)?;

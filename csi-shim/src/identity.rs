@@ -27,7 +27,6 @@ impl IdentityService {
         IdentityService { cluster, with_controller }
     }
 
-    /// What the driver as a whole can do.
     pub fn capabilities(&self) -> Vec<PluginCapability> {
         let service = |kind: service::Type| Type::Service(Service { r#type: kind as i32 });
         let expansion = |kind: volume_expansion::Type| {
@@ -72,8 +71,8 @@ impl Identity for IdentityService {
         let health = self.cluster.within(PROBE_TIME);
         let answer =
             health.ask(|client| async move { client.health(Default::default()).await }).await;
-        if let Err(refusal) = answer {
-            tracing::warn!(%refusal, "no storage node answers: check that ballastd runs");
+        if let Err(error) = answer {
+            tracing::warn!(refusal = %error, "no storage node answers: check that ballastd runs");
         }
         Ok(Response::new(ProbeResponse { ready: Some(true) }))
     }

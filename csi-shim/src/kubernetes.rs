@@ -5,58 +5,50 @@
 
 use std::collections::BTreeSet;
 
-pub use ballast_kubernetes::{Kubernetes, KubernetesError, ZONE_KEY};
-use ballast_kubernetes::{escaped, list};
-use serde_json::Value;
+use ballast_kubernetes::{Kubernetes, KubernetesError, Objects, ZONE_KEY};
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, TopologySelectorTerm};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::api::ListParams;
+use kube::{Client, ResourceExt};
 
 /// The annotation that overrides a claim's `storageClassName`.
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
-/// The zone of a node, if it has one.
-pub(crate) async fn zone(api: &Kubernetes, node: &str) -> Result<Option<String>, KubernetesError> {
-    let node = api.get(&format!("api/v1/nodes/{}", escaped(node))).await?;
-    let zone = node["metadata"]["labels"][ZONE_KEY].as_str();
-    Ok(zone.filter(|zone| !zone.is_empty()).map(str::to_owned))
+pub async fn zone(kubernetes: &Kubernetes, node: &str) -> Result<Option<String>, KubernetesError> {
+    let node = Objects::<Node>::all(&kubernetes.client()?).get(node).await?;
+    Ok(node.labels().get(ZONE_KEY).filter(|zone| !zone.is_empty()).cloned())
 }
 
-/// The name of a claim's StorageClass, if it has one.
-pub(crate) async fn class_of(
-    api: &Kubernetes,
+pub async fn class_of(
+    client: &Client,
     namespace: &str,
     claim: &str,
 ) -> Result<Option<String>, KubernetesError> {
-    let (namespace, claim) = (escaped(namespace), escaped(claim));
-    let path = format!("api/v1/namespaces/{namespace}/persistentvolumeclaims/{claim}");
-    let claim = api.get(&path).await?;
-    let class = claim["metadata"]["annotations"][CLASS_ANNOTATION].as_str();
-    Ok(class.or(claim["spec"]["storageClassName"].as_str()).map(str::to_owned))
+    let claim = Objects::<PersistentVolumeClaim>::namespaced(client, namespace).get(claim).await?;
+    let named = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
+    Ok(claim.annotations().get(CLASS_ANNOTATION).or(named).cloned())
 }
 
 /// The nodes that a class allows today; `None` if it has no `allowedTopologies`.
-pub(crate) async fn allowed_nodes(
-    api: &Kubernetes,
+pub async fn allowed_nodes(
+    client: &Client,
     class: &str,
 ) -> Result<Option<BTreeSet<String>>, KubernetesError> {
-    let path = format!("apis/storage.k8s.io/v1/storageclasses/{}", escaped(class));
-    let class = api.get(&path).await?;
+    let terms = Objects::<StorageClass>::all(client).get(class).await?.allowed_topologies.take();
     let mut allowed: Option<BTreeSet<String>> = None;
-    for term in
-        list(&class["allowedTopologies"]).map(selector).filter(|selector| !selector.is_empty())
-    {
-        let path = format!("api/v1/nodes?includeObject=None&labelSelector={}", escaped(&term));
-        // The whole nodes of a large cluster would not fit the pod's memory.
-        let table = api.get_table(&path).await?;
-        let names = list(&table["rows"]).filter_map(|row| row["cells"][0].as_str());
-        allowed.get_or_insert_default().extend(names.map(str::to_owned));
+    for term in terms.unwrap_or_default() {
+        let selector = label_selector(&term);
+        if !selector.is_empty() {
+            let selection = ListParams::default().labels(&selector);
+            let names = Objects::<Node>::all(client).names(&selection).await?;
+            allowed.get_or_insert_default().extend(names);
+        }
     }
     Ok(allowed)
 }
 
-/// One term of `allowedTopologies` as a label selector.
-fn selector(term: &Value) -> String {
-    let one = |expression: &Value| {
-        let values: Vec<&str> = list(&expression["values"]).filter_map(Value::as_str).collect();
-        Some(format!("{} in ({})", expression["key"].as_str()?, values.join(",")))
-    };
-    list(&term["matchLabelExpressions"]).filter_map(one).collect::<Vec<_>>().join(",")
+fn label_selector(term: &TopologySelectorTerm) -> String {
+    let labels = term.match_label_expressions.iter().flatten();
+    let parts = labels.map(|label| format!("{} in ({})", label.key, label.values.join(",")));
+    Vec::from_iter(parts).join(",")
 }

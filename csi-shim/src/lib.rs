@@ -14,7 +14,7 @@ pub mod controller;
 pub mod error;
 mod health;
 pub mod identity;
-pub mod kubernetes;
+mod kubernetes;
 pub mod limits;
 pub mod locks;
 mod metadata;

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::error::Refusal;
+use crate::error::CallError;
 
 /// The volumes with a running call.
 #[derive(Clone, Debug, Default)]
@@ -21,14 +21,11 @@ pub struct Held {
 
 impl Locks {
     /// Takes the lock of a volume (its id, or the name it is to have).
-    ///
-    /// # Errors
-    /// [`Refusal::CallRunning`].
-    pub fn hold(&self, volume: &str) -> Result<Held, Refusal> {
+    pub fn hold(&self, volume: &str) -> Result<Held, CallError> {
         let new = self.volumes().insert(volume.to_owned());
         match new {
             true => Ok(Held { locks: self.clone(), volume: volume.to_owned() }),
-            false => Err(Refusal::CallRunning(volume.to_owned())),
+            false => Err(CallError::CallRunning(volume.to_owned())),
         }
     }
 
@@ -53,7 +50,7 @@ mod tests {
     fn a_second_call_for_a_volume_is_turned_away_until_the_first_ends() {
         let locks = Locks::default();
         let held = locks.hold("a").unwrap();
-        assert_matches!(locks.hold("a"), Err(Refusal::CallRunning(volume)) if volume == "a");
+        assert_matches!(locks.hold("a"), Err(CallError::CallRunning(volume)) if volume == "a");
         let _other = locks.hold("b").unwrap();
         drop(held);
         locks.hold("a").unwrap();

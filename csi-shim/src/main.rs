@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use ballast_attach::{link, logging};
 use ballast_csi_shim::cli::Cli;
 use ballast_csi_shim::serve;
+use ballast_kubernetes::QUIET_LIBRARIES;
 use clap::Parser;
 
 fn main() -> ExitCode {
@@ -13,7 +14,7 @@ fn main() -> ExitCode {
         return link::main(words);
     }
     let cli = Cli::parse();
-    logging::start(&cli.log_level);
+    logging::start(&format!("{QUIET_LIBRARIES},{}", cli.log_level));
     match serve::run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

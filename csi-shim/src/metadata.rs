@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
-use ballast_api::{Client, v1 as api};
+use ballast_api::v1 as api;
 use ballast_attach::cluster::Cluster;
 use ballast_attach::names::is_volume_id;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use crate::error::{Refusal, required};
+use crate::error::{CallError, required};
 use crate::size::to_wire;
 use crate::v1::snapshot_metadata_server::SnapshotMetadata;
 use crate::v1::{
@@ -42,10 +42,10 @@ struct Listing {
     most: usize,
 }
 
-fn snapshot_id(field: &'static str, id: &str) -> Result<String, Refusal> {
+fn snapshot_id(field: &'static str, id: &str) -> Result<String, CallError> {
     match is_volume_id(required(field, id)?) {
         true => Ok(id.to_owned()),
-        false => Err(Refusal::SnapshotUnknown(id.to_owned())),
+        false => Err(CallError::SnapshotUnknown(id.to_owned())),
     }
 }
 
@@ -55,34 +55,34 @@ impl Listing {
         (snapshot, since): (String, String),
         starting_offset: i64,
         max_results: i32,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, CallError> {
         let offset_bytes = u64::try_from(starting_offset);
-        let offset_bytes = offset_bytes.map_err(|_| Refusal::OffsetNegative(starting_offset))?;
+        let offset_bytes = offset_bytes.map_err(|_| CallError::OffsetNegative(starting_offset))?;
         let most = match usize::try_from(max_results) {
             Ok(0) => METADATA_RESULTS_MAX,
             Ok(most) => most.min(METADATA_RESULTS_MAX),
-            Err(_) => return Err(Refusal::ResultsInvalid(max_results)),
+            Err(_) => return Err(CallError::ResultsInvalid(max_results)),
         };
         let next = api::ListChangedBlocksRequest { snapshot, since, offset_bytes };
         Ok(Self { cluster: cluster.clone(), next, most })
     }
 
-    async fn page(&self) -> Result<api::ListChangedBlocksResponse, Refusal> {
-        let list = |client: Client| {
-            let request = self.next.clone();
-            async move { client.list_changed_blocks(request).await }
-        };
-        self.cluster.within(METADATA_PAGE_TIME).ask(list).await.map_err(Refusal::from)
+    async fn page(&self) -> Result<api::ListChangedBlocksResponse, CallError> {
+        self.cluster
+            .within(METADATA_PAGE_TIME)
+            .ask(async |client| client.list_changed_blocks(self.next.clone()).await)
+            .await
+            .map_err(CallError::from)
     }
 
     fn stream<M: Send + 'static>(self, message: MakeMessage<M>) -> Response<Messages<M>> {
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
             let about = self.next.snapshot.clone();
-            if let Err(refusal) = self.send_all(&sender, message).await {
-                tracing::warn!(about, code = ?refusal.code(), %refusal, "blocks are not listed");
+            if let Err(error) = self.send_all(&sender, message).await {
+                tracing::warn!(about, code = ?error.code(), refusal = %error, "blocks are not listed");
                 // The caller may have gone.
-                let _ = sender.send(Err(refusal.into())).await;
+                let _ = sender.send(Err(error.into())).await;
             }
         });
         Response::new(ReceiverStream::new(receiver))
@@ -93,7 +93,7 @@ impl Listing {
         mut self,
         sender: &mpsc::Sender<Result<M, Status>>,
         message: MakeMessage<M>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CallError> {
         let mut has_sent = false;
         while !sender.is_closed() {
             let page = self.page().await?;
@@ -129,9 +129,9 @@ impl SnapshotMetadata for MetadataService {
         &self,
         request: Request<GetMetadataAllocatedRequest>,
     ) -> Result<Response<Self::GetMetadataAllocatedStream>, Status> {
-        let it = request.get_ref();
-        let ids = (snapshot_id("snapshot_id", &it.snapshot_id)?, String::new());
-        let listing = Listing::new(&self.0, ids, it.starting_offset, it.max_results)?;
+        let request = request.get_ref();
+        let ids = (snapshot_id("snapshot_id", &request.snapshot_id)?, String::new());
+        let listing = Listing::new(&self.0, ids, request.starting_offset, request.max_results)?;
         Ok(listing.stream(|volume_capacity_bytes, block_metadata| GetMetadataAllocatedResponse {
             block_metadata_type: VARIABLE_LENGTH,
             volume_capacity_bytes,
@@ -143,10 +143,10 @@ impl SnapshotMetadata for MetadataService {
         &self,
         request: Request<GetMetadataDeltaRequest>,
     ) -> Result<Response<Self::GetMetadataDeltaStream>, Status> {
-        let it = request.get_ref();
-        let target = snapshot_id("target_snapshot_id", &it.target_snapshot_id)?;
-        let ids = (target, snapshot_id("base_snapshot_id", &it.base_snapshot_id)?);
-        let listing = Listing::new(&self.0, ids, it.starting_offset, it.max_results)?;
+        let request = request.get_ref();
+        let target = snapshot_id("target_snapshot_id", &request.target_snapshot_id)?;
+        let ids = (target, snapshot_id("base_snapshot_id", &request.base_snapshot_id)?);
+        let listing = Listing::new(&self.0, ids, request.starting_offset, request.max_results)?;
         Ok(listing.stream(|volume_capacity_bytes, block_metadata| GetMetadataDeltaResponse {
             block_metadata_type: VARIABLE_LENGTH,
             volume_capacity_bytes,

@@ -2,7 +2,7 @@
 
 use ballast_api::v1::LeaseMode;
 
-use crate::error::Refusal;
+use crate::error::CallError;
 use crate::v1::VolumeCapability;
 use crate::v1::volume_capability::access_mode::Mode;
 use crate::v1::volume_capability::{AccessType, MountVolume};
@@ -17,16 +17,12 @@ pub struct Use {
     pub lease: LeaseMode,
     /// Whether the mode itself allows no writes.
     pub read_only: bool,
-    /// How it is used on the host.
     pub access: Access,
 }
 
-/// As a device or mounted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// A raw block device.
     Block,
-    /// A file system.
     Mount {
         /// The requested type; empty if unspecified.
         fs_type: String,
@@ -36,21 +32,17 @@ pub enum Access {
 }
 
 impl Access {
-    /// Whether it is a raw block device.
     pub fn is_block(&self) -> bool {
         matches!(self, Access::Block)
     }
 }
 
 /// Checks a capability.
-///
-/// # Errors
-/// INVALID_ARGUMENT for what is missing or not supported.
-pub fn parse(capability: Option<&VolumeCapability>) -> Result<Use, Refusal> {
-    let capability = capability.ok_or(Refusal::FieldMissing("volume_capability"))?;
+pub fn parse(capability: Option<&VolumeCapability>) -> Result<Use, CallError> {
+    let capability = capability.ok_or(CallError::FieldMissing("volume_capability"))?;
     let mode = capability.access_mode.as_ref().map_or(Mode::Unknown, |mode| mode.mode());
     let access = match &capability.access_type {
-        None => return Err(Refusal::FieldMissing("volume_capability.access_type")),
+        None => return Err(CallError::FieldMissing("volume_capability.access_type")),
         Some(AccessType::Block(_)) => Access::Block,
         Some(AccessType::Mount(mount)) => mounted(mount)?,
     };
@@ -73,7 +65,7 @@ pub fn parse(capability: Option<&VolumeCapability>) -> Result<Use, Refusal> {
                  single-node mode",
             ));
         }
-        Mode::Unknown => return Err(Refusal::FieldMissing("volume_capability.access_mode")),
+        Mode::Unknown => return Err(CallError::FieldMissing("volume_capability.access_mode")),
     };
     Ok(Use { lease, read_only, access })
 }
@@ -82,14 +74,14 @@ pub fn parse(capability: Option<&VolumeCapability>) -> Result<Use, Refusal> {
 ///
 /// # Errors
 /// As [`parse`]; also when there is none.
-pub fn parse_all(capabilities: &[VolumeCapability]) -> Result<Vec<Use>, Refusal> {
+pub fn parse_all(capabilities: &[VolumeCapability]) -> Result<Vec<Use>, CallError> {
     if capabilities.is_empty() {
-        return Err(Refusal::FieldMissing("volume_capabilities"));
+        return Err(CallError::FieldMissing("volume_capabilities"));
     }
     capabilities.iter().map(|capability| parse(Some(capability))).collect()
 }
 
-fn mounted(mount: &MountVolume) -> Result<Access, Refusal> {
+fn mounted(mount: &MountVolume) -> Result<Access, CallError> {
     let fs_type = check_fs_type(&mount.fs_type)?.to_owned();
     if !mount.volume_mount_group.is_empty() {
         return Err(unsupported(
@@ -102,24 +94,21 @@ fn mounted(mount: &MountVolume) -> Result<Access, Refusal> {
     let flags: Vec<String> =
         flags.map(str::trim).filter(|flag| !flag.is_empty()).map(str::to_owned).collect();
     if let Some(flag) = flags.iter().find(|flag| flag.starts_with('-')) {
-        return Err(Refusal::FlagInvalid(flag.clone()));
+        return Err(CallError::FlagInvalid(flag.clone()));
     }
     Ok(Access::Mount { fs_type, flags })
 }
 
 /// Checks that `fs_type` is a supported file system, or empty.
-///
-/// # Errors
-/// INVALID_ARGUMENT for any other.
-pub fn check_fs_type(fs_type: &str) -> Result<&str, Refusal> {
+pub fn check_fs_type(fs_type: &str) -> Result<&str, CallError> {
     if fs_type.is_empty() || FILE_SYSTEMS.contains(&fs_type) {
         return Ok(fs_type);
     }
     Err(unsupported(&format!("file system {fs_type:?} is not supported: use ext4 or xfs")))
 }
 
-fn unsupported(text: &str) -> Refusal {
-    Refusal::CapabilityUnsupported(text.to_owned())
+fn unsupported(text: &str) -> CallError {
+    CallError::CapabilityUnsupported(text.to_owned())
 }
 
 #[cfg(test)]

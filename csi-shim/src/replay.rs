@@ -9,22 +9,20 @@
 //! and ends with that lease. Its name follows from the volume's id and the host, so the controller
 //! finds the copy of a host that is dead.
 
-use ballast_api::{Client, v1 as api};
+use ballast_api::v1 as api;
 use ballast_attach::cluster::leases::{end_leases, take_lease};
 use ballast_attach::cluster::{Asking, ClusterError};
 use ballast_attach::host::HostError;
 use serde::{Deserialize, Serialize};
 
-use crate::error::Refusal;
+use crate::error::CallError;
 use crate::names;
 
 /// A copy, with the reader's lease of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplayCopy {
-    /// The copy's id.
     pub volume_id: String,
-    /// The copy's name.
     pub name: String,
     /// The epoch of the copy's lease, which allows writes.
     pub epoch: u64,
@@ -32,7 +30,7 @@ pub struct ReplayCopy {
 
 /// Makes a copy for the holder of the volume's lease `epoch`, in place of any that it has: an older
 /// one may lack what was written between two leases.
-pub async fn make(asking: &Asking, volume_id: &str, epoch: u64) -> Result<ReplayCopy, Refusal> {
+pub async fn make(asking: &Asking, volume_id: &str, epoch: u64) -> Result<ReplayCopy, CallError> {
     let over = || HostError::LeaseOver(format!("lease {epoch} is not in force"));
     let host = holder(asking.find_now(volume_id).await?, epoch).ok_or_else(over)?;
     if let Some(older) = find(asking, volume_id, &host).await? {
@@ -44,11 +42,11 @@ pub async fn make(asking: &Asking, volume_id: &str, epoch: u64) -> Result<Replay
         source: Some(api::VolumeSource { source: Some(source) }),
         ..Default::default()
     };
-    let create = |client: Client| {
-        let request = request.clone();
-        async move { client.create_volume(request).await }
-    };
-    let copy = asking.ask(create).await?.volume.ok_or(ClusterError::AnswerIncomplete("volume"))?;
+    let copy = asking
+        .ask(async |client| client.create_volume(request.clone()).await)
+        .await?
+        .volume
+        .ok_or(ClusterError::AnswerIncomplete("volume"))?;
     let copy = asking.ready(copy).await?;
     let mode = api::LeaseMode::SingleNodeWriter as i32;
     let volume = copy.id.clone();
@@ -107,9 +105,5 @@ async fn find(
 async fn remove(asking: &Asking, copy_id: &str) -> Result<(), ClusterError> {
     end_leases(asking, copy_id, "").await?;
     let request = api::DeleteVolumeRequest { volume: copy_id.to_owned() };
-    let delete = |client: Client| {
-        let request = request.clone();
-        async move { client.delete_volume(request).await }
-    };
-    asking.ask(delete).await.map(drop)
+    asking.ask(async |client| client.delete_volume(request.clone()).await).await.map(drop)
 }

@@ -14,6 +14,7 @@ use ballast_attach::attacher::nvme::NvmeAttacher;
 use ballast_attach::cluster::Cluster;
 use ballast_attach::host::HostError;
 use ballast_attach::protocols::{Attachers, Nbd};
+use ballast_kubernetes::Kubernetes;
 use ballast_secure::{CertificateError, Certificates, Identity, Role};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use thiserror::Error;
@@ -25,7 +26,6 @@ use tonic::transport::Server;
 use crate::cli::{Cli, HostRule, Mode, Nvme};
 use crate::controller::{ControllerService, Hosts};
 use crate::identity::IdentityService;
-use crate::kubernetes::Kubernetes;
 use crate::metadata::MetadataService;
 use crate::node::no_nbd::NoNbd;
 use crate::node::{Host, NodeService};
@@ -41,46 +41,32 @@ const LAST_CALLS: Duration = Duration::from_secs(15);
 /// Further time for work whose caller has gone. Work still running then ends as if killed.
 const LAST_WORK: Duration = Duration::from_secs(5);
 
-/// Why the process can't run.
 #[derive(Debug, Error)]
 pub enum ServeError {
-    /// Without a name of its own a host holds no leases.
     #[error("--node-id is missing: it is required to serve Node")]
     NodeIdMissing,
-    /// A wrong name.
     #[error("--node-id {0:?} is not valid: use 1 to 253 letters, digits, '-', '.' and '_'")]
     NodeIdInvalid(String),
-    /// Nothing says where Kubernetes' API is.
     #[error("--kubernetes needs KUBERNETES_SERVICE_HOST and _PORT: use it only in a pod")]
     NotInPod,
-    /// A wrong address.
     #[error("--ballast: {0}")]
     Endpoint(#[from] EndpointError),
-    /// The certificate can't be used.
     #[error("--tls-dir: {0}")]
     Certificate(#[from] CertificateError),
-    /// It is somebody else's.
     #[error("--tls-dir has the certificate of {0}, and this --mode needs that of {1}")]
     OtherIdentity(Identity, String),
-    /// The socket can't be made.
     #[error("socket {0:?} can't be served ({1}); check the path and its folder's permissions")]
     Socket(PathBuf, #[source] io::Error),
-    /// Another process serves it.
     #[error("socket {0:?} is served by another process: end it first")]
     SocketInUse(PathBuf),
-    /// The path exists but is not a socket.
     #[error("{0:?} is not a socket: remove it, or choose another path")]
     NotASocket(PathBuf),
-    /// The state folder can't be used.
     #[error("--state-dir {0:?} can't be used ({1})")]
     State(PathBuf, #[source] io::Error),
-    /// The host lacks something that the Node service needs.
     #[error("{0}")]
     Host(#[from] HostError),
-    /// The async runtime can't be started.
     #[error("runtime can't be started ({0}); free some memory or file descriptors")]
     Runtime(#[source] io::Error),
-    /// The server ended by itself.
     #[error("serving failed: {0}")]
     Serving(#[source] tonic::transport::Error),
 }
@@ -101,9 +87,6 @@ impl ServeError {
 }
 
 /// Serves until SIGTERM or SIGINT.
-///
-/// # Errors
-/// When the command line is wrong or the socket can't be served.
 pub fn run(cli: Cli) -> Result<(), ServeError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(ServeError::Runtime)?;

@@ -3,7 +3,7 @@
 use ballast_block::BLOCK_SIZE;
 use ballast_block::limits::{VOLUME_BYTES_MAX, VOLUME_BYTES_MIN};
 
-use crate::error::Refusal;
+use crate::error::CallError;
 use crate::v1::CapacityRange;
 
 /// The size of a volume for which none was asked: what Kubernetes users put into examples.
@@ -14,7 +14,6 @@ pub const DEFAULT_BYTES: u64 = 1 << 30;
 pub struct Wanted {
     /// At least this: whole blocks. `None` = whatever the driver likes.
     pub required: Option<u64>,
-    /// At most this.
     pub limit: Option<u64>,
 }
 
@@ -24,16 +23,16 @@ impl Wanted {
     /// # Errors
     /// INVALID_ARGUMENT for negative numbers or a limit under what is required, OUT_OF_RANGE when
     /// no volume can be of such a size.
-    pub fn parse(range: Option<&CapacityRange>) -> Result<Wanted, Refusal> {
+    pub fn parse(range: Option<&CapacityRange>) -> Result<Wanted, CallError> {
         let Some(range) = range else { return Ok(Wanted { required: None, limit: None }) };
         let bytes = |number: i64| {
             u64::try_from(number).map_err(|_| {
-                Refusal::CapacityInvalid(format!("a capacity of {number} bytes is not valid"))
+                CallError::CapacityInvalid(format!("a capacity of {number} bytes is not valid"))
             })
         };
         let (required, limit) = (bytes(range.required_bytes)?, bytes(range.limit_bytes)?);
         if limit != 0 && required > limit {
-            return Err(Refusal::CapacityInvalid(format!(
+            return Err(CallError::CapacityInvalid(format!(
                 "required_bytes {required} are more than limit_bytes {limit}"
             )));
         }
@@ -55,17 +54,17 @@ impl Wanted {
     /// # Errors
     /// OUT_OF_RANGE when no whole number of blocks lies in the range, or no volume is that large or
     /// small.
-    pub fn size(&self) -> Result<u64, Refusal> {
+    pub fn size(&self) -> Result<u64, CallError> {
         let limit = self.limit.unwrap_or(VOLUME_BYTES_MAX);
         let required = self.required.unwrap_or_else(|| DEFAULT_BYTES.min(limit));
         let block = BLOCK_SIZE as u64;
         if self.limit.is_some_and(|limit| required > limit) {
-            return Err(Refusal::CapacityOutOfRange(format!(
+            return Err(CallError::CapacityOutOfRange(format!(
                 "a volume of this kind has at least {required} bytes, and the limit is {limit}"
             )));
         }
         if required > VOLUME_BYTES_MAX {
-            return Err(Refusal::CapacityOutOfRange(format!(
+            return Err(CallError::CapacityOutOfRange(format!(
                 "no volume has {required} bytes: the largest has {VOLUME_BYTES_MAX}"
             )));
         }
@@ -74,7 +73,7 @@ impl Wanted {
             None => (required / block * block).max(VOLUME_BYTES_MIN),
         };
         if size > limit {
-            return Err(Refusal::CapacityOutOfRange(format!(
+            return Err(CallError::CapacityOutOfRange(format!(
                 "a volume has whole blocks of {block} bytes and at least {VOLUME_BYTES_MIN}: the \
                  smallest that holds {required} has {size}, and the limit is {limit}"
             )));
@@ -87,12 +86,12 @@ impl Wanted {
     ///
     /// # Errors
     /// As [`Wanted::size`]; also OUT_OF_RANGE when the source is larger than what is asked for.
-    pub fn size_of_copy(&self, source: u64, least: u64) -> Result<u64, Refusal> {
+    pub fn size_of_copy(&self, source: u64, least: u64) -> Result<u64, CallError> {
         let fitting = self.limit.map_or(source, |limit| limit.min(source));
         let required = self.required.unwrap_or(fitting / BLOCK_SIZE as u64 * BLOCK_SIZE as u64);
         let size = Wanted { required: Some(required.max(least)), ..*self }.size()?;
         if size < source {
-            return Err(Refusal::CapacityOutOfRange(format!(
+            return Err(CallError::CapacityOutOfRange(format!(
                 "a volume of {size} bytes is smaller than its source: ask for at least {source}"
             )));
         }

@@ -1,56 +1,62 @@
-//! Requests to Kubernetes' API from a pod, with objects as JSON. Knows no kind of object.
-//!
-//! `docs/decisions/0025-allowed-topologies.md` says why they go through `curl`.
+//! How Ballast's pods use `kube`: the client's configuration, a time limit for each request, errors
+//! that say whether to retry, and updates that keep unknown fields.
 
-use std::fs::File;
-use std::io::{self, Write};
-use std::os::fd::AsRawFd;
+mod lossless;
+
+use std::error::Error;
+use std::io;
+use std::marker::PhantomData;
 use std::path::PathBuf;
-use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use nix::sys::memfd::{MFdFlags, memfd_create};
-use serde_json::Value;
+use k8s_openapi::NamespaceResourceScope;
+use kube::api::{DeleteParams, GetParams, ListParams, ObjectList, PostParams};
+use kube::client::Body;
+use kube::core::{Request, Status, request};
+use kube::{Client, Config, Resource, ResourceExt};
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
+
+pub use crate::lossless::Lossless;
 
 /// The label with a node's zone.
 pub const ZONE_KEY: &str = "topology.kubernetes.io/zone";
 
+/// Log filter directives. These libraries log each failed attempt, and our callers report the same
+/// failures with their remedy.
+pub const QUIET_LIBRARIES: &str = "kube_client=off,kube_runtime=off,rustls=off";
+
 /// The longest wait for one answer. A few fit into the provisioner's 60 s.
 const ANSWER_TIME: Duration = Duration::from_secs(10);
+
+/// Ends a connection on which `kube`'s watcher would wait for a list for ever. It exceeds the 290 s
+/// after which the server ends an idle watch.
+const SILENCE_TIME: Duration = Duration::from_mins(6);
 
 /// Where a pod has its service account's `token` and `ca.crt`.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-const OBJECT: &str = "application/json";
 const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
 
-/// The exit codes of `curl` for a connection that was refused, broke or took too long.
-const CONNECTION_FAILED: [i32; 10] = [6, 7, 16, 18, 28, 35, 52, 55, 56, 92];
-
-/// Why a request was not carried out.
 #[derive(Debug, Error)]
 pub enum KubernetesError {
-    /// The same request may be answered later.
+    /// The same request may succeed later.
     #[error("Kubernetes' API does not answer ({0}): try again")]
-    Silent(String),
-    /// The path of an object that does not exist.
+    Unavailable(String),
     #[error("Kubernetes has no {0}")]
     NotFound(String),
-    /// The path of an object that was made or changed since it was read.
+    /// The object at this path was created or changed since it was read.
     #[error("somebody else has just written {0}: read it again")]
     Conflict(String),
-    /// Asking again would not help.
+    /// A retry would not help.
     #[error("Kubernetes' API can't be used ({0}): check the pod's image and permissions")]
     Unusable(String),
 }
 
-/// The API of one cluster. Paths have no leading slash.
-///
-/// # Errors
-/// Each request fails with a [`KubernetesError`].
+type Result<T> = std::result::Result<T, KubernetesError>;
+
+/// The address of the API server, and the service account to use there.
 #[derive(Clone, Debug)]
 pub struct Kubernetes {
     url: String,
@@ -58,12 +64,13 @@ pub struct Kubernetes {
 }
 
 impl Kubernetes {
-    /// `account` is a folder with `token` and `ca.crt`.
+    /// `account` is a directory with `token` and `ca.crt`.
     pub fn new(url: String, account: PathBuf) -> Kubernetes {
         Kubernetes { url, account }
     }
 
-    /// The API as this pod reaches it; `None` outside a pod.
+    /// `None` outside a pod. [`Config::incluster`] would also need the file `namespace`, which the
+    /// projected volume of the certificate sidecar lacks.
     pub fn of_this_pod() -> Option<Kubernetes> {
         let host = std::env::var("KUBERNETES_SERVICE_HOST").ok()?;
         let port = std::env::var("KUBERNETES_SERVICE_PORT").ok()?;
@@ -71,117 +78,165 @@ impl Kubernetes {
         Some(Kubernetes::new(format!("https://{host}:{port}"), ACCOUNT.into()))
     }
 
-    /// An object, or a list of them.
-    pub async fn get(&self, path: &str) -> Result<Value, KubernetesError> {
-        self.request("GET", path, OBJECT, None).await
+    /// A client for the current runtime. Callers make one for each piece of work, so that a missing
+    /// token fails only that work, and no idle connection outlives an API server. A client that
+    /// stays, as for a watch, rereads the token and the CA every minute.
+    pub fn client(&self) -> Result<Client> {
+        let unusable = |error: &dyn Error| KubernetesError::Unusable(error.to_string());
+        let mut config = Config::new(self.url.parse().map_err(|error| unusable(&error))?);
+        config.auth_info.token_file = Some(self.account.join("token").display().to_string());
+        // With `None`, kube loads the system's CAs, and fails in an image that has none.
+        config.root_cert = Some(Vec::new());
+        config.root_cert_file = self.url.starts_with("https:").then(|| self.account.join("ca.crt"));
+        config.read_timeout = Some(SILENCE_TIME);
+        // Every caller retries by itself.
+        config.default_retry = false;
+        // This also installs rustls's crypto provider.
+        Client::try_from(config).map_err(|error| unusable(&error))
+    }
+}
+
+/// A kind of object of `k8s-openapi`.
+pub trait Kind: Resource<DynamicType = ()> + Clone + Serialize + DeserializeOwned {}
+
+impl<K: Resource<DynamicType = ()> + Clone + Serialize + DeserializeOwned> Kind for K {}
+
+/// The objects of one kind. Unlike [`kube::Api`], this limits the time of a whole request, and
+/// never logs the body of an answer, which may be a Secret.
+pub struct Objects<K> {
+    client: Client,
+    requests: Request,
+    kind: PhantomData<K>,
+}
+
+impl<K: Kind> Objects<K> {
+    pub fn all(client: &Client) -> Self {
+        Self::new(client, None)
     }
 
-    /// A list with only a short row for each object.
-    pub async fn get_table(&self, path: &str) -> Result<Value, KubernetesError> {
-        self.request("GET", path, TABLE, None).await
+    pub fn namespaced(client: &Client, namespace: &str) -> Self
+    where
+        K: Resource<Scope = NamespaceResourceScope>,
+    {
+        Self::new(client, Some(namespace))
     }
 
-    /// Adds an object to the collection at `path`, unless one has its name. Returns it as stored.
-    pub async fn create(&self, path: &str, object: &Value) -> Result<Value, KubernetesError> {
-        self.request("POST", path, OBJECT, Some(object)).await
+    fn new(client: &Client, namespace: Option<&str>) -> Self {
+        let requests = Request::new(K::url_path(&(), namespace));
+        Objects { client: client.clone(), requests, kind: PhantomData }
     }
 
-    /// Replaces an object, unless it has changed since the `resourceVersion` that `object` names.
-    /// Returns it as stored.
-    pub async fn replace(&self, path: &str, object: &Value) -> Result<Value, KubernetesError> {
-        self.request("PUT", path, OBJECT, Some(object)).await
+    pub async fn get(&self, name: &str) -> Result<Lossless<K>> {
+        self.send(self.requests.get(name, &GetParams::default())).await
     }
 
-    /// Deletes an object.
-    pub async fn delete(&self, path: &str) -> Result<(), KubernetesError> {
-        self.request("DELETE", path, OBJECT, None).await.map(drop)
-    }
-
-    async fn request(
-        &self,
-        method: &str,
-        path: &str,
-        form: &str,
-        body: Option<&Value>,
-    ) -> Result<Value, KubernetesError> {
-        let silent = |why: &str| KubernetesError::Silent(format!("{path}: {}", why.trim()));
-        let unusable = |why: &str| KubernetesError::Unusable(format!("{path}: {}", why.trim()));
-        // The kubelet renews the token, so read it each time.
-        let token = tokio::fs::read_to_string(self.account.join("token")).await;
-        let token = token.map_err(|error| unusable(&format!("no token: {error}")))?;
-        let headers = format!("Accept: {form}\nAuthorization: Bearer {}\n", token.trim());
-        let output = self.curl(method, path, &headers, body).await;
-        let output = output.map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => unusable("curl is missing"),
-            _ => silent(&format!("curl: {error}")),
-        })?;
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        match output.status.code() {
-            Some(0) => {}
-            Some(code) if !CONNECTION_FAILED.contains(&code) => return Err(unusable(&complaint)),
-            _ => return Err(silent(&complaint)),
+    /// `None` if the object does not exist.
+    pub async fn find(&self, name: &str) -> Result<Option<Lossless<K>>> {
+        match self.get(name).await {
+            Err(KubernetesError::NotFound(_)) => Ok(None),
+            found => found.map(Some),
         }
-        let reply = String::from_utf8_lossy(&output.stdout);
-        let (body, status) = reply.rsplit_once('\n').unwrap_or_default();
-        let body = serde_json::from_str::<Value>(body);
-        match status.parse::<u16>() {
-            Ok(200..=202) => body.map_err(|error| unusable(&error.to_string())),
-            Ok(404) => Err(KubernetesError::NotFound(path.to_owned())),
-            Ok(409) => Err(KubernetesError::Conflict(path.to_owned())),
+    }
+
+    pub async fn list(&self, selection: &ListParams) -> Result<Vec<Lossless<K>>> {
+        Ok(self.next_page(&mut Some(selection.clone())).await?.unwrap_or_default())
+    }
+
+    /// Reads one page of a list, and advances `cursor`. Returns `None` after the last page.
+    pub async fn next_page(
+        &self,
+        cursor: &mut Option<ListParams>,
+    ) -> Result<Option<Vec<Lossless<K>>>> {
+        let Some(selection) = cursor.take() else { return Ok(None) };
+        let page: ObjectList<Lossless<K>> = self.send(self.requests.list(&selection)).await?;
+        let token = page.metadata.continue_.filter(|token| !token.is_empty());
+        *cursor = token.map(|token| selection.continue_token(&token));
+        Ok(Some(page.items))
+    }
+
+    /// Lists only names, as a table. Even the metadata of a large cluster's nodes would not fit a
+    /// pod's memory.
+    pub async fn names(&self, selection: &ListParams) -> Result<Vec<String>> {
+        #[derive(Deserialize)]
+        struct Table {
+            rows: Option<Vec<Row>>,
+        }
+        #[derive(Deserialize)]
+        struct Row {
+            cells: Vec<serde_json::Value>,
+        }
+        let request = self.requests.list(selection).and_then(|list| {
+            let table = hyper::Request::get(format!("{}&includeObject=None", list.uri()));
+            table.header("accept", TABLE).body(Vec::new()).map_err(request::Error::BuildRequest)
+        });
+        let rows = self.send::<Table>(request).await?.rows.unwrap_or_default();
+        Ok(rows.iter().filter_map(|row| Some(row.cells.first()?.as_str()?.to_owned())).collect())
+    }
+
+    /// Fails if an object has the same name. Returns the object as stored.
+    pub async fn create(&self, object: &Lossless<K>) -> Result<Lossless<K>> {
+        self.send(self.requests.create(&PostParams::default(), object.to_json())).await
+    }
+
+    /// Fails if the stored object has changed since the `resourceVersion` of `object`.
+    pub async fn replace(&self, object: &Lossless<K>) -> Result<Lossless<K>> {
+        let (name, options) = (object.name_any(), PostParams::default());
+        self.send(self.requests.replace(&name, &options, object.to_json())).await
+    }
+
+    /// Like [`Objects::replace`], for a subresource such as `status`.
+    pub async fn replace_part(&self, part: &str, object: &Lossless<K>) -> Result<Lossless<K>> {
+        let (name, options) = (object.name_any(), PostParams::default());
+        self.send(self.requests.replace_subresource(part, &name, &options, object.to_json())).await
+    }
+
+    pub async fn delete(&self, name: &str) -> Result<()> {
+        let request = self.requests.delete(name, &DeleteParams::default());
+        self.send::<IgnoredAny>(request).await.map(drop)
+    }
+
+    async fn send<T: DeserializeOwned>(
+        &self,
+        request: std::result::Result<hyper::Request<Vec<u8>>, request::Error>,
+    ) -> Result<T> {
+        let request = request.map_err(|error| KubernetesError::Unusable(error.to_string()))?;
+        let path = request.uri().path().trim_start_matches('/').to_owned();
+        let unavailable = |why: &str| KubernetesError::Unavailable(format!("{path}: {why}"));
+        let unusable = |why: &str| KubernetesError::Unusable(format!("{path}: {why}"));
+        let exchange = async {
+            let response = self.client.send(request.map(Body::from)).await?;
+            let status = response.status().as_u16();
+            Ok::<_, kube::Error>((status, response.into_body().collect_bytes().await?))
+        };
+        let answer = tokio::time::timeout(ANSWER_TIME, exchange).await;
+        let (status, body) = answer.map_err(|_| unavailable("timed out"))?.map_err(|error| {
+            let cause = root_cause(&error);
+            match cause.downcast_ref() {
+                Some(rustls::Error::InvalidCertificate(_)) => unusable(&cause.to_string()),
+                _ => unavailable(&cause.to_string()),
+            }
+        })?;
+        match status {
+            200..=202 => {
+                serde_json::from_slice(&body).map_err(|error| unusable(&error.to_string()))
+            }
+            404 => Err(KubernetesError::NotFound(path)),
+            409 => Err(KubernetesError::Conflict(path)),
             // 401: the token has expired, and the kubelet is about to renew it.
-            Ok(401 | 429 | 500..) => Err(silent(&format!("status {status}"))),
+            401 | 429 | 500.. => Err(unavailable(&format!("status {status}"))),
             _ => {
-                let body = body.unwrap_or_default();
-                let message = body["message"].as_str().unwrap_or_default();
+                let Status { message, .. } = serde_json::from_slice(&body).unwrap_or_default();
                 Err(unusable(&format!("status {status} {message}")))
             }
         }
     }
-
-    /// Prints the answer's body, and then its status on a line of its own.
-    async fn curl(
-        &self,
-        method: &str,
-        path: &str,
-        headers: &str,
-        body: Option<&Value>,
-    ) -> io::Result<Output> {
-        let mut curl = Command::new("curl");
-        curl.args(["--disable", "--silent", "--show-error", "--globoff", "--noproxy", "*"])
-            // On the command line, every user of the host could read the token.
-            .args(["--header", "@-", "--write-out", "\n%{http_code}", "--request", method])
-            .args(["--max-time", &ANSWER_TIME.as_secs().to_string(), "--cacert"])
-            .arg(self.account.join("ca.crt"))
-            .arg(format!("{}/{path}", self.url));
-        let body = body.map(in_memory).transpose()?;
-        if let Some(file) = &body {
-            let name = format!("@/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
-            curl.args(["--header", "Content-Type: application/json", "--data-binary", &name]);
-        }
-        let curl = curl.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut curl = curl.kill_on_drop(true).spawn()?;
-        curl.stdin.take().expect("it is piped").write_all(headers.as_bytes()).await?;
-        curl.wait_with_output().await
-    }
 }
 
-/// A file with an object. That may be too long for an argument, and a pod has no folder to write.
-fn in_memory(object: &Value) -> io::Result<File> {
-    let mut file = File::from(memfd_create("body", MFdFlags::MFD_CLOEXEC)?);
-    file.write_all(object.to_string().as_bytes())?;
-    Ok(file)
-}
-
-/// The elements of an array; none if it is absent.
-pub fn list(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
-}
-
-/// A text as one part of a URL.
-pub fn escaped(text: &str) -> String {
-    let one = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(one).collect()
+fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+    // The `source` of an `io::Error` skips the error that it wraps.
+    let wrapped = error.downcast_ref().and_then(io::Error::get_ref);
+    wrapped
+        .map(|inner| inner as &(dyn Error + 'static))
+        .or(error.source())
+        .map_or(error, root_cause)
 }

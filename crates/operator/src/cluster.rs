@@ -24,7 +24,7 @@ impl Cluster<'_> {
     /// Asks all nodes at once whether they have a cluster.
     pub async fn survey(&self) -> Vec<(String, Answer)> {
         let ask = async |node: &StorageNode| {
-            (node.name.clone(), self.answer_of(node).await.unwrap_or(Answer::Silent))
+            (node.name.clone(), self.answer_of(node).await.unwrap_or(Answer::Unreachable))
         };
         futures_util::future::join_all(self.nodes.iter().map(ask)).await
     }
@@ -67,7 +67,7 @@ impl Cluster<'_> {
         Err(problem)
     }
 
-    /// The wrapping keys, from the first node that tells; none if all are silent or too old.
+    /// The wrapping keys, from the first node that answers; none if all are down or too old.
     pub async fn keys(&self) -> Vec<api::Key> {
         for client in self.nodes.iter().filter_map(|node| self.client(node).ok()) {
             let request = api::ListKeysRequest { brief: true };

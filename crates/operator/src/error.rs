@@ -1,18 +1,16 @@
 //! What keeps the operator from its work, or from a part of it.
 
+use std::collections::BTreeSet;
+
 use ballast_api::EndpointError;
 use ballast_kubernetes::KubernetesError;
 use ballast_secure::CertificateError;
 use thiserror::Error;
 
-use crate::issuer::AUTHORITY;
 use crate::limits::STORAGE_NODES_MAX;
-use crate::nodes::{ADDRESS_KEY, STORAGE_KEY};
-use crate::record::RECORD;
-use crate::settings::SETTINGS;
-use crate::trust::TRUST;
+use crate::names::{ADDRESS_KEY, AUTHORITY, RECORD, SETTINGS, STORAGE_KEY, TRUST};
 
-/// Something that an administrator may have to mend. The next round tries again.
+/// Something that an administrator may have to fix. The next round tries again.
 #[derive(Debug, Error)]
 pub enum Problem {
     #[error(transparent)]
@@ -51,7 +49,7 @@ pub enum Problem {
     )]
     NotFound(String),
     #[error(
-        "no cluster is created, because the PersistentVolume {0} belongs to an earlier one. Set the \
+        "no cluster is created, because the PersistentVolume {0:?} belongs to an earlier one. Set the \
          value `cluster` to its id, and label its nodes. If it is gone for good, delete its \
          PersistentVolumes"
     )]
@@ -87,4 +85,21 @@ pub enum Problem {
     TrustBehind,
     #[error("the stored certificate stays until the new CA has spread, which takes ten minutes")]
     Spreading,
+}
+
+/// Logs each problem once, when it appears.
+#[derive(Default)]
+pub struct ProblemLog(BTreeSet<String>);
+
+impl ProblemLog {
+    pub fn report(&mut self, problems: &[Problem]) {
+        let problems = BTreeSet::from_iter(problems.iter().map(ToString::to_string));
+        for problem in problems.difference(&self.0) {
+            tracing::warn!(target: "ballast_operator", "{problem}");
+        }
+        if problems.is_empty() && !self.0.is_empty() {
+            tracing::info!(target: "ballast_operator", "no problem is left");
+        }
+        self.0 = problems;
+    }
 }

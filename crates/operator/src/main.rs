@@ -1,12 +1,10 @@
-//! `ballast-operator`: the process. It runs rounds until SIGTERM, and logs each new problem once.
+//! `ballast-operator`: the process, which runs until SIGTERM.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use ballast_kubernetes::Kubernetes;
-use ballast_operator::limits::{FOUNDING_PAUSE, ROUND_PAUSE};
-use ballast_operator::{Operator, Problem, Renewal, now};
+use ballast_kubernetes::{Kubernetes, QUIET_LIBRARIES};
+use ballast_operator::{Operator, Renewal};
 use clap::{Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -41,8 +39,9 @@ enum Command {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let cli = Cli::parse();
-    tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
-    let Some(api) = Kubernetes::of_this_pod() else {
+    let log = tracing_subscriber::fmt().with_env_filter(format!("info,{QUIET_LIBRARIES}"));
+    log.with_writer(std::io::stderr).with_ansi(false).init();
+    let Some(kubernetes) = Kubernetes::of_this_pod() else {
         eprintln!("ballast-operator: KUBERNETES_SERVICE_HOST is not set: run it only in a pod");
         return ExitCode::from(2);
     };
@@ -51,9 +50,11 @@ async fn main() -> ExitCode {
     let work = async {
         match cli.command {
             Some(Command::Renew { trust, out, once }) => {
-                renew(Renewal::new(api, trust, out), once).await
+                Renewal::new(kubernetes, trust, out).run(once).await
             }
-            None => run(Operator::new(api, &cli.namespace.expect("it is required"))).await,
+            None => {
+                Operator::new(kubernetes, &cli.namespace.expect("clap requires it")).run().await
+            }
         }
     };
     tokio::select! {
@@ -61,33 +62,4 @@ async fn main() -> ExitCode {
         () = work => {}
     }
     ExitCode::SUCCESS
-}
-
-async fn run(operator: Operator) {
-    let mut logged = BTreeSet::new();
-    loop {
-        let round = operator.round().await;
-        log(&round.problems, &mut logged);
-        tokio::time::sleep(if round.has_cluster { ROUND_PAUSE } else { FOUNDING_PAUSE }).await;
-    }
-}
-
-async fn renew(mut renewal: Renewal, once: bool) {
-    let mut logged = BTreeSet::new();
-    while !(once && renewal.has_certificate()) {
-        let problem = renewal.step(now()).await.err();
-        log(problem.as_slice(), &mut logged);
-        tokio::time::sleep(if once { FOUNDING_PAUSE } else { ROUND_PAUSE }).await;
-    }
-}
-
-fn log(problems: &[Problem], logged: &mut BTreeSet<String>) {
-    let problems = BTreeSet::from_iter(problems.iter().map(ToString::to_string));
-    for problem in problems.difference(logged) {
-        tracing::warn!("{problem}");
-    }
-    if problems.is_empty() && !logged.is_empty() {
-        tracing::info!("no problem is left");
-    }
-    *logged = problems;
 }

@@ -2,18 +2,15 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use ballast_kubernetes::{ZONE_KEY, list};
-use serde_json::Value;
+use ballast_kubernetes::ZONE_KEY;
+use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
 use toml::Table;
 
 use crate::error::Problem;
-use crate::renewal::CURRENT;
+use crate::names::{ADDRESS_KEY, CURRENT, STORAGE_KEY};
 use crate::settings::Tls;
 
-/// The label of storage nodes.
-pub const STORAGE_KEY: &str = "ballast.storage/storage-node";
-/// The annotation with a node's address in a storage network.
-pub const ADDRESS_KEY: &str = "ballast.storage/address";
 /// The annotation with the patterns of a node's disks, if they are not the chart's.
 const DISKS_KEY: &str = "ballast.storage/disks";
 /// Ballast's labels, and the labels of Kubernetes that they come from.
@@ -29,25 +26,30 @@ const NBD_PORT: u16 = 10809;
 /// Where the chart mounts the folder of a storage pod's certificate.
 const TLS_FOLDER: &str = "/var/lib/ballast-tls";
 
+/// The label selector of storage nodes.
+pub fn selector() -> String {
+    format!("{STORAGE_KEY}=true")
+}
+
+#[derive(Clone, PartialEq)]
 pub struct StorageNode {
     pub name: String,
-    /// Where the kubelet probes it.
+    /// Where the kubelet probes `ballastd`.
     internal: IpAddr,
-    /// Where peers and hosts reach it.
+    /// Where peers and hosts reach `ballastd`.
     pub address: IpAddr,
     labels: Table,
     disks: Vec<String>,
-    pub taints: Vec<Value>,
+    pub taint_keys: Vec<String>,
 }
 
 impl StorageNode {
-    pub fn read(object: &Value) -> Result<StorageNode, Problem> {
-        let metadata = &object["metadata"];
-        let name = metadata["name"].as_str().unwrap_or_default().to_owned();
-        let annotation = |key: &str| metadata["annotations"][key].as_str().map(str::trim);
-        let internal =
-            list(&object["status"]["addresses"]).find(|address| address["type"] == "InternalIP");
-        let internal = internal.and_then(|address| address["address"].as_str());
+    pub fn read(node: &Node) -> Result<StorageNode, Problem> {
+        let name = node.name_any();
+        let annotation = |key: &str| node.annotations().get(key).map(|text| text.trim());
+        let mut addresses = node.status.iter().flat_map(|status| &status.addresses).flatten();
+        let internal = addresses.find(|address| address.type_ == "InternalIP");
+        let internal = internal.map(|address| address.address.as_str());
         let parse = |text: Option<&str>| {
             text?.parse::<IpAddr>().ok().filter(|address| !address.is_unspecified())
         };
@@ -57,26 +59,26 @@ impl StorageNode {
             return Err(Problem::NoAddress(name));
         };
         let label = |(ours, theirs): (&str, &str)| {
-            let value = metadata["labels"][theirs].as_str().filter(|text| !text.is_empty())?;
-            Some((ours.to_owned(), toml::Value::from(value)))
+            let value = node.labels().get(theirs).filter(|text| !text.is_empty())?;
+            Some((ours.to_owned(), toml::Value::from(value.as_str())))
         };
         let disks = annotation(DISKS_KEY).unwrap_or_default().split(',').map(str::trim);
+        let taints = node.spec.iter().flat_map(|spec| &spec.taints).flatten();
         Ok(StorageNode {
             name,
             internal,
             address,
             labels: LABELS.into_iter().filter_map(label).collect(),
             disks: disks.filter(|disk| !disk.is_empty()).map(str::to_owned).collect(),
-            taints: list(&object["spec"]["taints"]).cloned().collect(),
+            taint_keys: taints.map(|taint| taint.key.clone()).collect(),
         })
     }
 
-    /// Where it takes administrators' requests.
+    /// The URL of the node's admin API.
     pub fn endpoint(&self) -> String {
         format!("http://{}", self.at(GRPC_PORT))
     }
 
-    /// Where it listens for its peers.
     pub fn peer_address(&self) -> String {
         self.at(PEER_PORT)
     }
@@ -85,7 +87,7 @@ impl StorageNode {
         SocketAddr::new(self.address, port).to_string()
     }
 
-    /// Its configuration file. The shared part's listeners, labels and `[tls]` win over the node's.
+    /// The node's configuration. The listeners, labels and `[tls]` of `shared` take precedence.
     pub fn file(&self, shared: &Table, tls: Tls, cluster: &str, join: &[String]) -> String {
         let mut file = shared.clone();
         file.insert("cluster".into(), cluster.into());
@@ -125,7 +127,7 @@ fn table<const N: usize>(entries: [(&str, toml::Value); N]) -> Table {
 
 #[cfg(test)]
 pub mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -135,6 +137,10 @@ pub mod tests {
         json!({"metadata": {"name": name}, "status": {"addresses": addresses}})
     }
 
+    pub fn read(object: Value) -> Result<StorageNode, Problem> {
+        StorageNode::read(&serde_json::from_value(object).unwrap())
+    }
+
     #[test]
     fn labels_and_annotations_reach_the_file() {
         let mut object = object("a", "10.0.0.1");
@@ -142,8 +148,7 @@ pub mod tests {
         object["metadata"]["annotations"] =
             json!({ADDRESS_KEY: " fd00::1", DISKS_KEY: "/dev/\"x\"*, /dev/y,"});
         let shared = "[[disks]]\nmatch = '/dev/z'\n[listen]\nnvme = '[::]:9'\n".parse().unwrap();
-        let file =
-            StorageNode::read(&object).unwrap().file(&shared, Tls::Off, "id", &["b:1".into()]);
+        let file = read(object).unwrap().file(&shared, Tls::Off, "id", &["b:1".into()]);
         let expected = toml::toml! {
             cluster = "id"
             join = ["b:1"]
@@ -166,7 +171,7 @@ pub mod tests {
         for wrong in ["", "a.example", "10.1.0.1/24", "0.0.0.0"] {
             let mut object = object("a", "10.0.0.1");
             object["metadata"]["annotations"] = json!({ADDRESS_KEY: wrong});
-            assert!(matches!(StorageNode::read(&object), Err(Problem::NoAddress(_))), "{wrong}");
+            assert!(matches!(read(object), Err(Problem::NoAddress(_))), "{wrong}");
         }
     }
 }

@@ -5,15 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
-
 use crate::error::Problem;
 use crate::limits::STORAGE_NODES_MAX;
 use crate::nodes::StorageNode;
 use crate::settings::Settings;
-
-/// The ConfigMap's name.
-pub const RECORD: &str = "ballast-cluster";
+use crate::stored::{Texts, texts};
 
 /// Addresses in `join`. One node that runs is enough, and every start asks all of them.
 const JOIN_ADDRESSES_MAX: usize = 8;
@@ -34,10 +30,10 @@ pub enum Stage {
 /// What a labelled node says of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    Silent,
-    /// It has no pool.
+    Unreachable,
+    /// The node has no pool.
     Waits,
-    /// It has a pool in the cluster of this id.
+    /// The node has a pool in the cluster of this id.
     Member(String),
 }
 
@@ -61,9 +57,8 @@ impl Record {
     }
 
     /// `None` if the ConfigMap has no id.
-    pub fn read(object: &Value) -> Option<Record> {
-        let data = object["data"].as_object()?;
-        let text = |key: &str| data.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
+    pub fn read(data: &Texts) -> Option<Record> {
+        let text = |key: &str| data.get(key).cloned().unwrap_or_default();
         let stage = match text("stage").as_str() {
             "new" => Stage::New,
             "founding" => Stage::Founding(text("founder")),
@@ -81,25 +76,22 @@ impl Record {
         })
     }
 
-    /// The ConfigMap's `data`.
-    pub fn data(&self) -> Value {
+    pub fn data(&self) -> Texts {
         let (stage, founder) = match &self.stage {
             Stage::New => ("new", ""),
             Stage::Founding(founder) => ("founding", founder.as_str()),
             Stage::Given => ("given", ""),
             Stage::Running => ("running", ""),
         };
-        let mut data = json!({
-            "cluster": self.cluster,
-            "stage": stage,
-            "founder": founder,
-            "nodes": self.order.join("\n"),
-            "endpoints": self.endpoints,
-            "revision": self.revision,
-        });
-        for (name, file) in &self.files {
-            data[format!("{name}.toml")] = file.as_str().into();
-        }
+        let mut data = texts([
+            ("cluster", &self.cluster),
+            ("stage", stage),
+            ("founder", founder),
+            ("nodes", &self.order.join("\n")),
+            ("endpoints", &self.endpoints),
+            ("revision", &self.revision),
+        ]);
+        data.extend(self.files.iter().map(|(name, file)| (format!("{name}.toml"), file.clone())));
         data
     }
 
@@ -123,14 +115,14 @@ impl Record {
         nodes.split_off(nodes.len().min(STORAGE_NODES_MAX))
     }
 
-    /// Goes on by the answers of the sorted nodes, or says what it waits for.
+    /// Advances the stage by the answers of the sorted nodes, or returns what is missing.
     pub fn advance(&mut self, answers: &[(String, Answer)]) -> Result<(), Problem> {
         let member = answers.iter().find_map(|(node, answer)| match answer {
             Answer::Member(cluster) => Some((node.clone(), cluster.clone())),
             _ => None,
         });
-        let silent = answers.iter().filter(|(_, answer)| *answer == Answer::Silent);
-        let silent = Vec::from_iter(silent.map(|(node, _)| node.clone()));
+        let unreachable = answers.iter().filter(|(_, answer)| *answer == Answer::Unreachable);
+        let unreachable = Vec::from_iter(unreachable.map(|(node, _)| node.clone()));
         match (&self.stage, member, answers.first()) {
             (Stage::Running, ..) | (Stage::Founding(_), None, _) => {}
             (Stage::Given, Some((node, theirs)), _) if theirs != self.cluster => {
@@ -141,7 +133,9 @@ impl Record {
             (_, None, None) => return Err(Problem::NoNodes),
             (Stage::Given, None, _) => return Err(Problem::NotFound(self.cluster.clone())),
             // A node with the pool of an earlier installation does not start.
-            (Stage::New, None, _) if !silent.is_empty() => return Err(Problem::NotAllWait(silent)),
+            (Stage::New, None, _) if !unreachable.is_empty() => {
+                return Err(Problem::NotAllWait(unreachable));
+            }
             // A node reads its file only once, and only the oldest is in every `join`.
             (Stage::New, None, Some((oldest, _))) => self.stage = Stage::Founding(oldest.clone()),
         }
@@ -179,9 +173,9 @@ impl Record {
 mod tests {
     use std::assert_matches;
 
-    use super::Answer::{Member, Silent, Waits};
+    use super::Answer::{Member, Unreachable, Waits};
     use super::*;
-    use crate::nodes::tests::object;
+    use crate::nodes::tests::{object, read};
 
     fn advance(record: &mut Record, answers: &[(&str, Answer)]) -> Result<(), Problem> {
         record.advance(&Vec::from_iter(
@@ -191,13 +185,12 @@ mod tests {
 
     /// Labels exactly these nodes, and returns them as the record has sorted them.
     fn label(record: &mut Record, names: &[&str]) -> Vec<String> {
-        let read = |name: &&str| {
-            StorageNode::read(&object(name, &format!("10.0.0.{}", name.as_bytes()[0]))).unwrap()
-        };
-        let mut nodes = Vec::from_iter(names.iter().map(read));
+        let node =
+            |name: &&str| read(object(name, &format!("10.0.0.{}", name.as_bytes()[0]))).unwrap();
+        let mut nodes = Vec::from_iter(names.iter().map(node));
         record.sort(&mut nodes);
-        record.describe(&nodes, &Settings::read(&json!({"data": {"guard": "{}"}})).unwrap());
-        assert_eq!(Record::read(&json!({"data": record.data()})).as_ref(), Some(&*record));
+        record.describe(&nodes, &Settings::read(&texts([("guard", "{}")])).unwrap());
+        assert_eq!(Record::read(&record.data()).as_ref(), Some(&*record));
         nodes.into_iter().map(|node| node.name).collect()
     }
 
@@ -205,7 +198,7 @@ mod tests {
     fn one_node_is_chosen_once_all_wait_and_never_another() {
         let mut record = Record::new("drawn".into());
         assert_matches!(advance(&mut record, &[]), Err(Problem::NoNodes));
-        let waited = advance(&mut record, &[("a", Waits), ("b", Silent)]);
+        let waited = advance(&mut record, &[("a", Waits), ("b", Unreachable)]);
         assert_matches!(waited, Err(Problem::NotAllWait(names)) if names == ["b"]);
         assert_eq!(record.stage, Stage::New);
         for answers in [&[("a", Waits), ("b", Waits)][..], &[("b", Waits)], &[]] {

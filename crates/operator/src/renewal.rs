@@ -3,33 +3,46 @@
 
 use std::path::PathBuf;
 
-use ballast_kubernetes::{Kubernetes, KubernetesError, escaped};
+use ballast_kubernetes::{Kubernetes, Objects};
 use ballast_secure::{Files, Key};
+use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
+use kube::ResourceExt;
 
-use crate::error::Problem;
-use crate::limits::{ASK_AGAIN_SECONDS, RENEW_AGAIN_SECONDS};
-use crate::requests::{self, Outcome, REQUESTS};
+use crate::error::{Problem, ProblemLog};
+use crate::limits::{ASK_AGAIN_SECONDS, FOUNDING_PAUSE, RENEW_AGAIN_SECONDS, ROUND_PAUSE};
+use crate::names::CURRENT;
+use crate::requests::{self, Outcome};
 use crate::trust::{Need, Trust};
-
-/// The link to the files, in the folder of a [`Renewal`].
-pub const CURRENT: &str = "current";
 
 /// Keeps one certificate.
 pub struct Renewal {
-    api: Kubernetes,
+    kubernetes: Kubernetes,
     trust: PathBuf,
     folder: PathBuf,
     /// The name of the request that waits for its answer, and its key.
     pending: Option<(String, Key)>,
-    /// The seconds at which it last asked, and last got a certificate.
+    /// The seconds of the last request, and of the last new certificate.
     asked: Option<u64>,
     renewed: Option<u64>,
 }
 
 impl Renewal {
     /// `trust` is where the ConfigMap `ballast-trust` is mounted.
-    pub fn new(api: Kubernetes, trust: PathBuf, folder: PathBuf) -> Renewal {
-        Renewal { api, trust, folder, pending: None, asked: None, renewed: None }
+    pub fn new(kubernetes: Kubernetes, trust: PathBuf, folder: PathBuf) -> Renewal {
+        Renewal { kubernetes, trust, folder, pending: None, asked: None, renewed: None }
+    }
+
+    /// Runs for ever, or with `once` until there is a certificate.
+    pub async fn run(mut self, once: bool) {
+        let mut log = ProblemLog::default();
+        while !(once && self.has_certificate()) {
+            log.report(self.step(crate::now()).await.err().as_slice());
+            tokio::time::sleep(if once { FOUNDING_PAUSE } else { ROUND_PAUSE }).await;
+        }
+    }
+
+    fn requests(&self) -> Result<Objects<CertificateSigningRequest>, Problem> {
+        Ok(Objects::all(&self.kubernetes.client()?))
     }
 
     fn trust(&self) -> Trust {
@@ -42,15 +55,12 @@ impl Renewal {
         Files::read(&self.folder.join(CURRENT)).ok()
     }
 
-    /// Whether the others take the stored certificate, whatever its dates. Asks nobody.
-    pub fn has_certificate(&self) -> bool {
+    /// Whether peers accept the stored certificate, whatever its dates.
+    fn has_certificate(&self) -> bool {
         self.trust().need(self.files().as_ref(), 0) != Need::Unusable
     }
 
     /// Does what is due at the second `now`, and waits for no answer.
-    ///
-    /// # Errors
-    /// A [`Problem`], which a later step may not have.
     pub async fn step(&mut self, now: u64) -> Result<(), Problem> {
         let (trust, files) = (self.trust(), self.files());
         let need = trust.need(files.as_ref(), now);
@@ -80,8 +90,8 @@ impl Renewal {
 
     async fn ask(&mut self, now: u64) -> Result<(), Problem> {
         let key = Key::generate()?;
-        let request = self.api.create(REQUESTS, &requests::new(&key.request()?)).await?;
-        let name = request["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+        let request = requests::new(key.request()?).into();
+        let name = self.requests()?.create(&request).await?.name_any();
         tracing::info!(request = name, "asked ballast-operator for a certificate");
         (self.pending, self.asked) = (Some((name, key)), Some(now));
         Ok(())
@@ -89,14 +99,14 @@ impl Renewal {
 
     async fn collect(&mut self, trust: &Trust, now: u64) -> Result<(), Problem> {
         let Some((name, key)) = &self.pending else { return Ok(()) };
-        let outcome = match self.api.get(&format!("{REQUESTS}/{}", escaped(name))).await {
-            Err(KubernetesError::NotFound(_)) => Outcome::Refused("it was deleted".to_owned()),
-            found => requests::outcome(&found?),
+        let outcome = match self.requests()?.find(name).await? {
+            Some(request) => requests::outcome(&request),
+            None => Outcome::Rejected("it was deleted".to_owned()),
         };
         let files = match outcome {
             Outcome::Pending => return Ok(()),
             Outcome::Signed(chain) => Ok(Files::new(Vec::new(), chain, key.pem())),
-            Outcome::Refused(why) => Err(Problem::NotSigned(why)),
+            Outcome::Rejected(why) => Err(Problem::NotSigned(why)),
         };
         self.pending = None;
         let files = trust.applied_to(&files?);

@@ -3,26 +3,24 @@
 //! Kubernetes' API checks the sender's token, and writes its account and its pod's node into the
 //! object, where nobody can change them. Nothing else in a request counts but its key.
 
-use ballast_kubernetes::list;
 use ballast_secure::{CertificateError, Identity, IdentityError, Role};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::certificates::v1::{
+    CertificateSigningRequest as Request, CertificateSigningRequestCondition as Condition,
+};
 use thiserror::Error;
 
-use crate::nodes::{STORAGE_KEY, StorageNode};
+use crate::names::STORAGE_KEY;
+use crate::nodes::StorageNode;
 
-/// Their collection.
-pub const REQUESTS: &str = "apis/certificates.k8s.io/v1/certificatesigningrequests";
-
-/// Marks those that are for the operator.
-pub const SIGNER: &str = "ballast.storage/cluster";
+/// Marks the requests that are for the operator.
+const SIGNER: &str = "ballast.storage/cluster";
 
 const NODE_OF_TOKEN: &str = "authentication.kubernetes.io/node-name";
 
 /// Why a request gets no certificate.
 #[derive(Debug, Error)]
-pub enum Refusal {
+pub enum Rejection {
     #[error("{0:?} is not the account of Ballast's storage pods or of its node plugin")]
     Stranger(String),
     #[error("the token is of no pod, so it names no node")]
@@ -39,62 +37,62 @@ pub enum Refusal {
 pub enum Outcome {
     Pending,
     Signed(Vec<u8>),
-    Refused(String),
+    Rejected(String),
 }
 
-/// A field in Base64; empty if it is anything else.
-pub fn decoded(field: &Value) -> Vec<u8> {
-    STANDARD.decode(field.as_str().unwrap_or_default()).unwrap_or_default()
+/// The field selector of the requests that are for the operator.
+pub fn selector() -> String {
+    format!("spec.signerName={SIGNER}")
 }
 
-pub fn encoded(bytes: &[u8]) -> Value {
-    STANDARD.encode(bytes).into()
+pub fn new(pem: Vec<u8>) -> Request {
+    let mut request = Request::default();
+    request.metadata.generate_name = Some("ballast-".to_owned());
+    request.spec.signer_name = SIGNER.to_owned();
+    request.spec.request = ByteString(pem);
+    request.spec.usages = Some(vec!["client auth".to_owned()]);
+    request
 }
 
-/// The object for a request in PEM.
-pub fn new(request: &[u8]) -> Value {
-    json!({
-        "apiVersion": "certificates.k8s.io/v1",
-        "kind": "CertificateSigningRequest",
-        "metadata": {"generateName": "ballast-"},
-        "spec": {"signerName": SIGNER, "request": encoded(request), "usages": ["client auth"]},
-    })
+pub fn condition<'a>(request: &'a Request, kind: &str) -> Option<&'a Condition> {
+    request.status.as_ref()?.conditions.iter().flatten().find(|condition| condition.type_ == kind)
 }
 
-pub fn condition<'a>(request: &'a Value, kind: &str) -> Option<&'a Value> {
-    list(&request["status"]["conditions"]).find(|condition| condition["type"] == kind)
+pub fn add_condition(request: &mut Request, kind: &str, message: &str) {
+    request.status.get_or_insert_default().conditions.get_or_insert_default().push(Condition {
+        type_: kind.to_owned(),
+        status: "True".to_owned(),
+        reason: Some("Ballast".to_owned()),
+        message: Some(message.to_owned()),
+        ..Condition::default()
+    });
 }
 
-pub fn add_condition(request: &mut Value, kind: &str, message: &str) {
-    let new = json!({"type": kind, "status": "True", "reason": "Ballast", "message": message});
-    let all = list(&request["status"]["conditions"]).cloned().chain([new]).collect();
-    request["status"]["conditions"] = all;
-}
-
-pub fn outcome(request: &Value) -> Outcome {
-    let chain = decoded(&request["status"]["certificate"]);
-    match condition(request, "Failed").or(condition(request, "Denied")) {
-        Some(it) => Outcome::Refused(it["message"].as_str().unwrap_or_default().to_owned()),
-        None if chain.is_empty() => Outcome::Pending,
-        None => Outcome::Signed(chain),
+pub fn outcome(request: &Request) -> Outcome {
+    let chain = request.status.as_ref().and_then(|status| status.certificate.as_ref());
+    match (condition(request, "Failed").or(condition(request, "Denied")), chain) {
+        (Some(failure), _) => Outcome::Rejected(failure.message.clone().unwrap_or_default()),
+        (None, Some(ByteString(chain))) if !chain.is_empty() => Outcome::Signed(chain.clone()),
+        (None, _) => Outcome::Pending,
     }
 }
 
 /// The sender's identity, and its further addresses.
 pub fn sender(
-    request: &Value,
+    request: &Request,
     namespace: &str,
     nodes: &[StorageNode],
-) -> Result<(Identity, Vec<String>), Refusal> {
-    let user = request["spec"]["username"].as_str().unwrap_or_default();
+) -> Result<(Identity, Vec<String>), Rejection> {
+    let user = request.spec.username.as_deref().unwrap_or_default();
     let role = match user.strip_prefix(&format!("system:serviceaccount:{namespace}:")) {
         Some("ballastd") => Role::Node,
         Some("ballast-csi-node") => Role::Host,
-        _ => return Err(Refusal::Stranger(user.to_owned())),
+        _ => return Err(Rejection::Stranger(user.to_owned())),
     };
-    let name = request["spec"]["extra"][NODE_OF_TOKEN][0].as_str().ok_or(Refusal::NoNode)?;
+    let name = request.spec.extra.as_ref().and_then(|extra| extra.get(NODE_OF_TOKEN)?.first());
+    let name = name.ok_or(Rejection::NoNode)?.as_str();
     let addresses = match (role, nodes.iter().find(|node| node.name == name)) {
-        (Role::Node, None) => return Err(Refusal::NoStorageNode(name.to_owned())),
+        (Role::Node, None) => return Err(Rejection::NoStorageNode(name.to_owned())),
         (Role::Node, Some(node)) => vec![node.address.to_string()],
         _ => Vec::new(),
     };
@@ -104,11 +102,11 @@ pub fn sender(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nodes::tests::object;
+    use crate::nodes::tests::{object, read};
 
     #[test]
     fn account_and_node_decide_and_no_other_account_gets_anything() {
-        let nodes = [StorageNode::read(&object("a", "10.0.0.1")).unwrap()];
+        let nodes = [read(object("a", "10.0.0.1")).unwrap()];
         for (account, node, expected) in [
             ("ours:ballastd", Some("a"), "node/a"),
             ("ours:ballast-csi-node", Some("a"), "host/a"),
@@ -118,8 +116,10 @@ mod tests {
             ("ours:default", Some("a"), "is not the account"),
             ("ours-too:ballastd", Some("a"), "is not the account"),
         ] {
-            let user = format!("system:serviceaccount:{account}");
-            let request = json!({"spec": {"username": user, "extra": {NODE_OF_TOKEN: [node]}}});
+            let mut request = new(Vec::new());
+            request.spec.username = Some(format!("system:serviceaccount:{account}"));
+            request.spec.extra =
+                node.map(|node| [(NODE_OF_TOKEN.to_owned(), vec![node.to_owned()])].into());
             let said = sender(&request, "ours", &nodes)
                 .map_or_else(|error| error.to_string(), |sender| sender.0.to_string());
             assert!(said.contains(expected), "{account}: {said}");

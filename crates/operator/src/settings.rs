@@ -1,12 +1,11 @@
 //! What the Helm chart asks of the operator, in a ConfigMap that only Helm writes.
 
-use serde_json::Value;
+use ballast_kubernetes::Lossless;
+use k8s_openapi::api::apps::v1::Deployment;
 use toml::Table;
 
 use crate::error::Problem;
-
-/// The ConfigMap's name.
-pub const SETTINGS: &str = "ballast";
+use crate::stored::Texts;
 
 /// The chart's values, as far as the operator needs them.
 pub struct Settings {
@@ -17,7 +16,7 @@ pub struct Settings {
     /// Names `shared`. A storage pod starts only once it sees files of its own revision.
     pub revision: String,
     /// The Deployment of a guard, without its node.
-    pub guard: Value,
+    pub guard: Lossless<Deployment>,
     pub tls: Tls,
     /// Whether the chart runs a worker for backups.
     pub has_worker: bool,
@@ -36,14 +35,14 @@ pub enum Tls {
 }
 
 impl Settings {
-    pub fn read(object: &Value) -> Result<Settings, Problem> {
-        let text = |key: &str| object["data"][key].as_str().unwrap_or_default();
+    pub fn read(data: &Texts) -> Result<Settings, Problem> {
+        let text = |key: &str| data.get(key).map_or_default(String::as_str);
         let invalid = |key, problem| Problem::Settings { key, problem };
         let cluster =
             Some(text("cluster")).filter(|cluster| !cluster.is_empty()).map(uuid::Uuid::try_parse);
         let cluster = cluster.transpose().map_err(|error| invalid("cluster", error.to_string()))?;
         let shared = text("shared").parse::<Table>();
-        let guard = serde_json::from_str::<serde_json::Map<_, _>>(text("guard"));
+        let guard = serde_json::from_str::<Lossless<Deployment>>(text("guard"));
         let tls = match text("tls") {
             "" | "off" => Tls::Off,
             "storage" => Tls::Storage,
@@ -57,7 +56,7 @@ impl Settings {
             cluster: cluster.map(|id| id.to_string()),
             shared: shared.map_err(|error| error.to_string()),
             revision: text("revision").to_owned(),
-            guard: guard.map_err(|error| invalid("guard", error.to_string()))?.into(),
+            guard: guard.map_err(|error| invalid("guard", error.to_string()))?,
         })
     }
 }

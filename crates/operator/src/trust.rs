@@ -4,10 +4,8 @@
 //! pods. Until then nobody gives up a certificate that works.
 
 use ballast_secure::{Authority, Files};
-use serde_json::{Value, json};
 
-/// The ConfigMap's name.
-pub const TRUST: &str = "ballast-trust";
+use crate::stored::{Texts, texts};
 
 const BEGINNING: &str = "-----BEGIN CERTIFICATE-----";
 
@@ -17,7 +15,7 @@ const SPREAD_SECONDS: u64 = 600;
 /// CAs that are trusted at a time. A further one takes the place of the oldest.
 const AUTHORITIES_MAX: usize = 8;
 
-/// Its data.
+/// The ConfigMap's data.
 #[derive(Debug, Default)]
 pub struct Trust {
     /// The id that certificates must name.
@@ -33,9 +31,9 @@ pub struct Trust {
 /// What is to be done about a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// It is missing, or nobody takes it.
+    /// The certificate is missing, or no peer accepts it.
     Unusable,
-    /// It works, and a new one might not yet.
+    /// The certificate works, and one from the new CA might not work yet.
     Waits,
     OtherIssuer,
     /// A third of its time is over.
@@ -54,13 +52,13 @@ impl Trust {
         }
     }
 
-    pub fn data(&self) -> Value {
-        json!({
-            "cluster": self.cluster,
-            "ca.pem": self.authorities,
-            "issuer.pem": self.issuer,
-            "since": self.since.to_string(),
-        })
+    pub fn data(&self) -> Texts {
+        texts([
+            ("cluster", &self.cluster),
+            ("ca.pem", &self.authorities),
+            ("issuer.pem", &self.issuer),
+            ("since", &self.since.to_string()),
+        ])
     }
 
     /// Takes note of the CA that signs at the second `now`.
@@ -147,7 +145,7 @@ mod tests {
             (SPREAD_SECONDS, [Need::OtherIssuer, Need::Nothing]),
         ] {
             trust.follow(&new, NOW + after);
-            trust = Trust::read(|key| trust.data()[key].as_str().unwrap().to_owned());
+            trust = Trust::read(|key| trust.data()[key].clone());
             assert_eq!([&first, &second].map(|files| trust.need(Some(files), NOW + after)), needs);
         }
         (1..AUTHORITIES_MAX).for_each(|_| trust.follow(&authority(1).0, NOW));

@@ -5,14 +5,14 @@
 //! id that it was told, and would take a second backup's success for that one's.
 
 use ballast_api::names::fnv;
-use ballast_api::{Client, v1 as api};
+use ballast_api::v1 as api;
 use ballast_attach::cluster::Asking;
 use ballast_attach::names::is_volume_id;
 use tonic::Code;
 use uuid::Uuid;
 
 use super::snapshots::time_of;
-use crate::error::Refusal;
+use crate::error::CallError;
 use crate::size::to_wire;
 use crate::v1::Snapshot;
 
@@ -26,12 +26,9 @@ pub(super) fn is_handle(id: &str) -> bool {
 pub(super) async fn create(
     asking: &Asking,
     request: api::CreateNamedBackupRequest,
-) -> Result<Snapshot, Refusal> {
-    let create = |client: Client| {
-        let request = request.clone();
-        async move { client.create_named_backup(request).await }
-    };
-    let backup = asking.ask(create).await?;
+) -> Result<Snapshot, CallError> {
+    let backup =
+        asking.ask(async |client| client.create_named_backup(request.clone()).await).await?;
     if !backup.ready && !backup.failed && !backup.problem.is_empty() {
         // An answer that has the id has no room for a reason.
         tracing::warn!(name = request.name, problem = backup.problem, "the backup waits");
@@ -40,28 +37,22 @@ pub(super) async fn create(
 }
 
 /// The backup, ready or not. Never NOT_FOUND while its repository can't be read.
-pub(super) async fn find(asking: &Asking, handle: &str) -> Result<Snapshot, Refusal> {
-    let get = |client: Client| {
-        let request = api::HandleRequest { handle: handle.to_owned() };
-        async move { client.get_named_backup(request).await }
-    };
-    to_csi(asking.ask(get).await?)
+pub(super) async fn find(asking: &Asking, handle: &str) -> Result<Snapshot, CallError> {
+    let request = api::HandleRequest { handle: handle.to_owned() };
+    to_csi(asking.ask(async |client| client.get_named_backup(request.clone()).await).await?)
 }
 
-pub(super) async fn delete(asking: &Asking, handle: &str) -> Result<(), Refusal> {
-    let delete = |client: Client| {
-        let request = api::HandleRequest { handle: handle.to_owned() };
-        async move { client.delete_named_backup(request).await }
-    };
-    match asking.ask(delete).await {
-        Err(seen) if seen.is(Code::FailedPrecondition) => Err(Refusal::BackupKept(seen)),
-        deleted => deleted.map(drop).map_err(Refusal::from),
+pub(super) async fn delete(asking: &Asking, handle: &str) -> Result<(), CallError> {
+    let request = api::HandleRequest { handle: handle.to_owned() };
+    match asking.ask(async |client| client.delete_named_backup(request.clone()).await).await {
+        Err(seen) if seen.is(Code::FailedPrecondition) => Err(CallError::BackupKept(seen)),
+        deleted => deleted.map(drop).map_err(CallError::from),
     }
 }
 
-fn to_csi(backup: api::NamedBackup) -> Result<Snapshot, Refusal> {
+fn to_csi(backup: api::NamedBackup) -> Result<Snapshot, CallError> {
     if backup.failed {
-        return Err(Refusal::BackupFailed(backup.problem));
+        return Err(CallError::BackupFailed(backup.problem));
     }
     Ok(Snapshot {
         size_bytes: to_wire(backup.size_bytes),
@@ -74,14 +65,14 @@ fn to_csi(backup: api::NamedBackup) -> Result<Snapshot, Refusal> {
 }
 
 /// The size of a backup that can be restored. Waits for one that is being made.
-pub(super) async fn size(asking: &Asking, handle: &str) -> Result<u64, Refusal> {
+pub(super) async fn size(asking: &Asking, handle: &str) -> Result<u64, CallError> {
     loop {
         let backup = find(asking, handle).await?;
         if backup.ready_to_use {
             return Ok(backup.size_bytes.unsigned_abs());
         }
         if !asking.pause().await {
-            return Err(Refusal::BackupNotReady(handle.to_owned()));
+            return Err(CallError::BackupNotReady(handle.to_owned()));
         }
     }
 }
@@ -91,7 +82,7 @@ pub(super) async fn restore(
     asking: &Asking,
     handle: &str,
     volume: api::CreateVolumeRequest,
-) -> Result<Option<api::Volume>, Refusal> {
+) -> Result<Option<api::Volume>, CallError> {
     let earlier = last_restore(asking, &volume.name).await?.map_or(0, |job| job.number);
     // The same for all calls until another job has ended, so that none repeats a failed one.
     let id = fnv(format!("{earlier} {} {handle}", volume.name).as_bytes());
@@ -101,22 +92,18 @@ pub(super) async fn restore(
         volume: Some(volume),
         ..Default::default()
     };
-    let restore = |client: Client| {
-        let request = request.clone();
-        async move { client.restore_backup(request).await }
-    };
-    Ok(asking.ask(restore).await?.volume)
+    Ok(asking.ask(async |client| client.restore_backup(request.clone()).await).await?.volume)
 }
 
 /// Waits until a volume is filled. The cluster removes it if its job fails, so no final error
 /// leaves one behind.
-pub(super) async fn filled(asking: &Asking, volume: api::Volume) -> Result<api::Volume, Refusal> {
+pub(super) async fn filled(asking: &Asking, volume: api::Volume) -> Result<api::Volume, CallError> {
     let name = volume.name.clone();
     if let Ok(volume) = asking.ready(volume).await {
         return Ok(volume);
     }
     let progress = match last_restore(asking, &name).await {
-        Err(failed @ Refusal::RestoreFailed { .. }) => return Err(failed),
+        Err(failed @ CallError::RestoreFailed { .. }) => return Err(failed),
         Ok(Some(job)) if !job.problem.is_empty() => format!("job {}: {}", job.number, job.problem),
         Ok(Some(job)) => {
             let percent = (job.done_bytes * 100).checked_div(job.size_bytes).unwrap_or(0);
@@ -124,16 +111,16 @@ pub(super) async fn filled(asking: &Asking, volume: api::Volume) -> Result<api::
         }
         Ok(None) | Err(_) => "see `ballastctl job list`".to_owned(),
     };
-    Err(Refusal::Restoring { name, progress })
+    Err(CallError::Restoring { name, progress })
 }
 
 /// The newest job that fills a volume of that name.
 ///
 /// # Errors
-/// [`Refusal::RestoreFailed`] if that has failed or was cancelled.
-async fn last_restore(asking: &Asking, name: &str) -> Result<Option<api::Job>, Refusal> {
-    let list = |client: Client| async move { client.list_jobs(api::ListJobsRequest {}).await };
-    let jobs = asking.ask(list).await?.jobs;
+/// [`CallError::RestoreFailed`] if that has failed or was cancelled.
+async fn last_restore(asking: &Asking, name: &str) -> Result<Option<api::Job>, CallError> {
+    let jobs =
+        asking.ask(async |client| client.list_jobs(api::ListJobsRequest {}).await).await?.jobs;
     let job = jobs.into_iter().rfind(|job| job.kind == "restore" && job.name == name);
     let (number, problem) = match &job {
         Some(job) if job.state() == api::JobState::Failed => (job.number, job.problem.clone()),
@@ -142,7 +129,7 @@ async fn last_restore(asking: &Asking, name: &str) -> Result<Option<api::Job>, R
         }
         _ => return Ok(job),
     };
-    Err(Refusal::RestoreFailed { job: number, problem })
+    Err(CallError::RestoreFailed { job: number, problem })
 }
 
 #[cfg(test)]

@@ -12,13 +12,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use std::time::Instant;
 
-use ballast_api::{Client, v1 as api};
+use ballast_api::v1 as api;
 use ballast_attach::cluster::Asking;
 use ballast_block::BLOCK_SIZE;
 use ballast_block::limits::{VOLUME_BYTES_MAX, VOLUME_BYTES_MIN};
 
 use super::ControllerService;
-use crate::error::Refusal;
+use crate::error::CallError;
 use crate::modes::{self, Use};
 use crate::parameters::Parameters;
 use crate::size::to_wire;
@@ -31,28 +31,28 @@ const CAPACITY_BITS: u32 = 7;
 /// take that each wait for a silent node.
 const CAPACITY_REUSE_TIME: Duration = Duration::from_secs(2);
 
-/// The cluster's pools and nodes at one time.
 struct Survey {
     pools: Vec<api::Pool>,
     nodes: Vec<api::Node>,
     usable_until: Instant,
 }
 
-/// The last survey.
 #[derive(Clone, Default)]
 pub(super) struct Surveys(Arc<Mutex<Option<Arc<Survey>>>>);
 
 impl Surveys {
     /// Reuses a survey for as long as it took. That is milliseconds, unless the daemon had to wait
     /// for a silent node.
-    async fn recent(&self, asking: &Asking) -> Result<Arc<Survey>, Refusal> {
+    async fn recent(&self, asking: &Asking) -> Result<Arc<Survey>, CallError> {
         let last = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let start = Instant::now();
         if let Some(survey) = last().clone().filter(|survey| start < survey.usable_until) {
             return Ok(survey);
         }
-        let list = |client: Client| async move { client.list_pools(Default::default()).await };
-        let (pools, nodes) = (asking.ask(list).await?.pools, asking.nodes().await?);
+        let (pools, nodes) = (
+            asking.ask(async |client| client.list_pools(Default::default()).await).await?.pools,
+            asking.nodes().await?,
+        );
         let usable_until = Instant::now() + start.elapsed().min(CAPACITY_REUSE_TIME);
         Ok(Arc::clone(last().insert(Arc::new(Survey { pools, nodes, usable_until }))))
     }
@@ -65,10 +65,10 @@ impl ControllerService {
         &self,
         asking: &Asking,
         request: &GetCapacityRequest,
-    ) -> Result<GetCapacityResponse, Refusal> {
+    ) -> Result<GetCapacityResponse, CallError> {
         let uses =
             request.volume_capabilities.iter().map(|capability| modes::parse(Some(capability)));
-        let uses: Result<Vec<Use>, Refusal> = uses.collect();
+        let uses: Result<Vec<Use>, CallError> = uses.collect();
         let (Ok(parameters), Ok(uses)) = (Parameters::parse(&request.parameters), uses) else {
             return Ok(answer(VOLUME_BYTES_MAX, VOLUME_BYTES_MAX, VOLUME_BYTES_MIN));
         };

@@ -1,18 +1,20 @@
 //! CreateVolume: an empty volume, a clone of a snapshot or of another volume, or a restored backup.
 
-use ballast_api::{Client, v1 as api};
+use std::fmt;
+
+use ballast_api::v1 as api;
 use ballast_attach::cluster::{Asking, ClusterError};
 use ballast_attach::steps::{self, Step};
 use ballast_block::attributes::{self, AttributeChanges};
 
-use super::source::Source;
-use super::{ControllerService, backups};
-use crate::error::{Refusal, required};
+use super::{ControllerService, backups, snapshots};
+use crate::error::{CallError, required};
 use crate::modes::{self, Access, Use};
 use crate::names;
 use crate::parameters::{CLAIM_NAME, CLAIM_NAMESPACE, Mutable, Parameters};
 use crate::size::{Wanted, to_wire};
-use crate::v1::{CreateVolumeRequest, CreateVolumeResponse, Volume};
+use crate::v1::volume_content_source::{SnapshotSource, Type, VolumeSource};
+use crate::v1::{CreateVolumeRequest, CreateVolumeResponse, Volume, VolumeContentSource};
 
 impl ControllerService {
     /// Finds the volume, or has the cluster make it and waits until it can be used.
@@ -20,7 +22,7 @@ impl ControllerService {
         &self,
         asking: &Asking,
         request: &CreateVolumeRequest,
-    ) -> Result<CreateVolumeResponse, Refusal> {
+    ) -> Result<CreateVolumeResponse, CallError> {
         let name = names::volume_name(required("name", &request.name)?);
         let uses = modes::parse_all(&request.volume_capabilities)?;
         let parameters = Parameters::parse(&request.parameters)?;
@@ -71,7 +73,11 @@ impl ControllerService {
     }
 
     /// The volume that an earlier call made. Deletes one that is stranded.
-    async fn existing(&self, asking: &Asking, name: &str) -> Result<Option<api::Volume>, Refusal> {
+    async fn existing(
+        &self,
+        asking: &Asking,
+        name: &str,
+    ) -> Result<Option<api::Volume>, CallError> {
         let Some((volume, replicas)) = asking.find(name).await? else { return Ok(None) };
         if !is_stranded(&volume, &replicas) {
             return Ok(Some(volume));
@@ -99,17 +105,13 @@ async fn make(
     asking: &Asking,
     request: api::CreateVolumeRequest,
     source: Option<&Source>,
-) -> Result<Option<api::Volume>, Refusal> {
+) -> Result<Option<api::Volume>, CallError> {
     if let Some(handle) = source.and_then(Source::backup) {
         return backups::restore(asking, handle, request).await;
     }
     let request =
         api::CreateVolumeRequest { source: source.cloned().map(Source::into_api), ..request };
-    let create = |client: Client| {
-        let request = request.clone();
-        async move { client.create_volume(request).await }
-    };
-    Ok(asking.ask(create).await?.volume)
+    Ok(asking.ask(async |client| client.create_volume(request.clone()).await).await?.volume)
 }
 
 /// What `ballastctl volume manifest` needs, if the provisioner names the claim.
@@ -176,7 +178,7 @@ fn same(
     wanted: &Wanted,
     parameters: &Parameters,
     source: Option<&Source>,
-) -> Result<api::Volume, Refusal> {
+) -> Result<api::Volume, CallError> {
     let actual = Source::of(&volume);
     let source = (actual.as_ref() != source).then(|| {
         let name = |source: Option<&Source>| source.map_or("none".to_owned(), Source::to_string);
@@ -196,6 +198,82 @@ fn same(
     );
     match source.or(size).or(replicas).or(disks).or(key).or(attribute) {
         None => Ok(volume),
-        Some(difference) => Err(Refusal::VolumeDiffers { name: volume.name, difference }),
+        Some(difference) => Err(CallError::VolumeDiffers { name: volume.name, difference }),
+    }
+}
+
+/// What a volume starts with, by id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Source {
+    Snapshot(String),
+    Volume(String),
+}
+
+impl Source {
+    fn parse(given: &VolumeContentSource) -> Result<Source, CallError> {
+        Ok(match &given.r#type {
+            None => return Err(CallError::FieldMissing("volume_content_source.type")),
+            Some(Type::Snapshot(source)) => Source::Snapshot(
+                required("volume_content_source.snapshot.snapshot_id", &source.snapshot_id)?
+                    .to_owned(),
+            ),
+            Some(Type::Volume(source)) => Source::Volume(
+                required("volume_content_source.volume.volume_id", &source.volume_id)?.to_owned(),
+            ),
+        })
+    }
+
+    /// What an existing volume was made from. The source itself may be gone.
+    fn of(volume: &api::Volume) -> Option<Source> {
+        let restored = volume.backups.as_ref().map(|backups| &backups.restored_from);
+        if let Some(handle) = restored.filter(|handle| backups::is_handle(handle)) {
+            return Some(Source::Snapshot(handle.clone()));
+        }
+        volume.origin.as_ref().map(|origin| match origin.snapshot_id.as_str() {
+            "" => Source::Volume(origin.volume_id.clone()),
+            id => Source::Snapshot(id.to_owned()),
+        })
+    }
+
+    /// The handle, if it is a backup.
+    fn backup(&self) -> Option<&str> {
+        match self {
+            Source::Snapshot(id) if backups::is_handle(id) => Some(id),
+            _ => None,
+        }
+    }
+
+    /// The source's size in bytes; NOT_FOUND if there is no such source.
+    async fn size(&self, asking: &Asking) -> Result<u64, CallError> {
+        Ok(match self {
+            Source::Snapshot(id) if backups::is_handle(id) => backups::size(asking, id).await?,
+            Source::Snapshot(id) => snapshots::find(asking, id).await?.size_bytes,
+            Source::Volume(id) => asking.volume_now(id).await?.0.size_bytes,
+        })
+    }
+
+    fn into_api(self) -> api::VolumeSource {
+        let source = match self {
+            Source::Snapshot(id) => api::volume_source::Source::Snapshot(id),
+            Source::Volume(id) => api::volume_source::Source::Volume(id),
+        };
+        api::VolumeSource { source: Some(source) }
+    }
+
+    fn into_csi(self) -> VolumeContentSource {
+        let source = match self {
+            Source::Snapshot(snapshot_id) => Type::Snapshot(SnapshotSource { snapshot_id }),
+            Source::Volume(volume_id) => Type::Volume(VolumeSource { volume_id }),
+        };
+        VolumeContentSource { r#type: Some(source) }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Source::Snapshot(id) => write!(f, "snapshot {id}"),
+            Source::Volume(id) => write!(f, "volume {id}"),
+        }
     }
 }

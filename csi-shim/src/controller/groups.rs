@@ -4,7 +4,7 @@
 //! its group: the sidecar never deletes a snapshot that ListSnapshots shows in a group, and Velero
 //! deletes nothing but members.
 
-use ballast_api::{Client, v1 as api};
+use ballast_api::v1 as api;
 use ballast_attach::cluster::{Asking, ClusterError};
 use ballast_attach::names::is_volume_id;
 use tonic::{Code, Request, Response, Status};
@@ -12,7 +12,7 @@ use tonic::{Code, Request, Response, Status};
 use super::ControllerService;
 use super::snapshots::{self, time_of, undecided_unless_refused};
 use crate::answer::answer;
-use crate::error::{Refusal, required};
+use crate::error::{CallError, required};
 use crate::v1::group_controller_server::GroupController;
 use crate::v1::group_controller_service_capability::{Rpc, Type, rpc};
 use crate::v1::*;
@@ -23,11 +23,11 @@ impl ControllerService {
         &self,
         asking: &Asking,
         request: CreateVolumeGroupSnapshotRequest,
-    ) -> Result<CreateVolumeGroupSnapshotResponse, Refusal> {
+    ) -> Result<CreateVolumeGroupSnapshotResponse, CallError> {
         let name = names::volume_name(required("name", &request.name)?);
         let volumes = request.source_volume_ids;
         if volumes.is_empty() {
-            return Err(Refusal::FieldMissing("source_volume_ids"));
+            return Err(CallError::FieldMissing("source_volume_ids"));
         }
         parameters::check_for_group(&request.parameters)?;
         for volume in &volumes {
@@ -38,14 +38,13 @@ impl ControllerService {
         let _held = self.hold_snapshot(&format!("group/{name}"))?;
         let request =
             api::CreateSnapshotGroupRequest { name: name.clone(), volumes, ..Default::default() };
-        let create = |client: Client| {
-            let request = request.clone();
-            async move { client.create_snapshot_group(request).await }
-        };
-        let created = asking.ask(create).await.map_err(Refusal::from);
+        let created = asking
+            .ask(async |client| client.create_snapshot_group(request.clone()).await)
+            .await
+            .map_err(CallError::from);
         let group = created
             .and_then(|answer| Ok(answer.group.ok_or(ClusterError::AnswerIncomplete("group"))?))
-            .map_err(|refusal| undecided_unless_refused(name, refusal))?;
+            .map_err(|error| undecided_unless_refused(name, error))?;
         Ok(CreateVolumeGroupSnapshotResponse { group_snapshot: Some(to_csi(&group)) })
     }
 }
@@ -54,13 +53,10 @@ impl ControllerService {
 async fn delete(
     asking: &Asking,
     request: &DeleteVolumeGroupSnapshotRequest,
-) -> Result<DeleteVolumeGroupSnapshotResponse, Refusal> {
+) -> Result<DeleteVolumeGroupSnapshotResponse, CallError> {
     if let Some(group) = find(asking, &request.group_snapshot_id, &request.snapshot_ids).await? {
-        let delete = |client: Client| {
-            let request = api::DeleteSnapshotGroupRequest { group: group.id.clone(), force: false };
-            async move { client.delete_snapshot_group(request).await }
-        };
-        asking.ask(delete).await?;
+        let request = api::DeleteSnapshotGroupRequest { group: group.id.clone(), force: false };
+        asking.ask(async |client| client.delete_snapshot_group(request.clone()).await).await?;
     }
     Ok(DeleteVolumeGroupSnapshotResponse {})
 }
@@ -68,10 +64,10 @@ async fn delete(
 async fn get(
     asking: &Asking,
     request: &GetVolumeGroupSnapshotRequest,
-) -> Result<GetVolumeGroupSnapshotResponse, Refusal> {
+) -> Result<GetVolumeGroupSnapshotResponse, CallError> {
     let id = &request.group_snapshot_id;
     let group = find(asking, id, &request.snapshot_ids).await?;
-    let group = group.ok_or_else(|| Refusal::GroupUnknown(id.clone()))?;
+    let group = group.ok_or_else(|| CallError::GroupUnknown(id.clone()))?;
     Ok(GetVolumeGroupSnapshotResponse { group_snapshot: Some(to_csi(&group)) })
 }
 
@@ -80,18 +76,16 @@ async fn find(
     asking: &Asking,
     id: &str,
     members: &[String],
-) -> Result<Option<api::SnapshotGroup>, Refusal> {
+) -> Result<Option<api::SnapshotGroup>, CallError> {
     if !is_volume_id(required("group_snapshot_id", id)?) {
         return Ok(None);
     }
-    let get = |client: Client| {
-        let request = api::GetSnapshotGroupRequest { group: id.to_owned(), fresh: true };
-        async move { client.get_snapshot_group(request).await }
-    };
-    let group = match asking.ask(get).await {
-        Err(error) if error.is(Code::NotFound) => return Ok(None),
-        found => found?.group,
-    };
+    let request = api::GetSnapshotGroupRequest { group: id.to_owned(), fresh: true };
+    let group =
+        match asking.ask(async |client| client.get_snapshot_group(request.clone()).await).await {
+            Err(error) if error.is(Code::NotFound) => return Ok(None),
+            found => found?.group,
+        };
     let group = group.ok_or(ClusterError::AnswerIncomplete("group"))?;
     let own =
         || group.snapshots.iter().map(|snapshot| &snapshot.id).chain(&group.deleted_snapshot_ids);
@@ -99,7 +93,7 @@ async fn find(
         None => Ok(Some(group)),
         Some(other) => {
             let snapshot = required("snapshot_ids", other)?.to_owned();
-            Err(Refusal::NotInGroup { snapshot, group: group.id })
+            Err(CallError::NotInGroup { snapshot, group: group.id })
         }
     }
 }
@@ -132,9 +126,12 @@ impl GroupController for ControllerService {
         request: Request<CreateVolumeGroupSnapshotRequest>,
     ) -> Result<Response<CreateVolumeGroupSnapshotResponse>, Status> {
         let about = request.get_ref().name.clone();
-        self.work("CreateVolumeGroupSnapshot", request, about, |controller, asking, request| async move {
-            controller.create_group(&asking, request).await
-        })
+        self.work(
+            "CreateVolumeGroupSnapshot",
+            request,
+            about,
+            async |controller, asking, request| controller.create_group(&asking, request).await,
+        )
         .await
     }
 
@@ -143,7 +140,7 @@ impl GroupController for ControllerService {
         request: Request<DeleteVolumeGroupSnapshotRequest>,
     ) -> Result<Response<DeleteVolumeGroupSnapshotResponse>, Status> {
         let about = request.get_ref().group_snapshot_id.clone();
-        self.work("DeleteVolumeGroupSnapshot", request, about, |_, asking, request| async move {
+        self.work("DeleteVolumeGroupSnapshot", request, about, async |_, asking, request| {
             delete(&asking, &request).await
         })
         .await

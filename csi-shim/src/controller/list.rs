@@ -3,12 +3,12 @@
 //! Every volume of the cluster is listed, whoever made it. A token is the cluster's own: it stays
 //! good when volumes come and go between pages.
 
-use ballast_api::{Client, v1 as api};
+use ballast_api::v1 as api;
 use ballast_attach::cluster::Asking;
 use tonic::Code;
 
 use super::create::to_csi;
-use crate::error::{Refusal, required};
+use crate::error::{CallError, required};
 use crate::health;
 use crate::v1::{
     ControllerGetVolumeHealthResponse, ControllerGetVolumeResponse,
@@ -19,7 +19,7 @@ use crate::v1::{
 pub(super) async fn volumes(
     asking: &Asking,
     request: &ListVolumesRequest,
-) -> Result<ListVolumesResponse, Refusal> {
+) -> Result<ListVolumesResponse, CallError> {
     let (entries, next_token) =
         page(asking, request.max_entries, &request.starting_token, |volume| Some(entry(volume)))
             .await?;
@@ -29,7 +29,7 @@ pub(super) async fn volumes(
 pub(super) async fn unhealthy(
     asking: &Asking,
     request: &ControllerListVolumeHealthRequest,
-) -> Result<ControllerListVolumeHealthResponse, Refusal> {
+) -> Result<ControllerListVolumeHealthResponse, CallError> {
     let entry = |volume: &api::Volume| {
         Some(health::of(volume)).filter(|health| !health.health_statuses.is_empty())
     };
@@ -44,8 +44,8 @@ async fn page<T>(
     length: i32,
     token: &str,
     entry: fn(&api::Volume) -> Option<T>,
-) -> Result<(Vec<T>, String), Refusal> {
-    let wanted = usize::try_from(length).map_err(|_| Refusal::EntriesInvalid(length))?;
+) -> Result<(Vec<T>, String), CallError> {
+    let wanted = usize::try_from(length).map_err(|_| CallError::EntriesInvalid(length))?;
     let (mut entries, mut token) = (Vec::new(), token.to_owned());
     loop {
         let left = wanted.saturating_sub(entries.len());
@@ -53,13 +53,9 @@ async fn page<T>(
             page_size: u32::try_from(left).unwrap_or(0),
             page_token: token.clone(),
         };
-        let list = |client: Client| {
-            let page = page.clone();
-            async move { client.list_volumes(page).await }
-        };
-        let page = match asking.ask(list).await {
+        let page = match asking.ask(async |client| client.list_volumes(page.clone()).await).await {
             Err(error) if error.is(Code::InvalidArgument) => {
-                return Err(Refusal::TokenInvalid(token));
+                return Err(CallError::TokenInvalid(token));
             }
             page => page?,
         };
@@ -77,7 +73,7 @@ async fn page<T>(
 pub(super) async fn volume(
     asking: &Asking,
     id: &str,
-) -> Result<ControllerGetVolumeResponse, Refusal> {
+) -> Result<ControllerGetVolumeResponse, CallError> {
     let (volume, _) = asking.volume(required("volume_id", id)?).await?;
     let status = controller_get_volume_response::VolumeStatus {
         published_node_ids: holders(&volume),
@@ -89,7 +85,7 @@ pub(super) async fn volume(
 pub(super) async fn health(
     asking: &Asking,
     id: &str,
-) -> Result<ControllerGetVolumeHealthResponse, Refusal> {
+) -> Result<ControllerGetVolumeHealthResponse, CallError> {
     let (volume, _) = asking.volume(required("volume_id", id)?).await?;
     Ok(ControllerGetVolumeHealthResponse { volume_health: Some(health::of(&volume)) })
 }

@@ -6,27 +6,22 @@
 mod backups;
 mod capacity;
 mod create;
-mod expand;
 mod groups;
 mod list;
-mod modify;
 mod publish;
 mod snapshots;
-mod source;
 mod topology;
+mod volumes;
 
 use std::collections::BTreeSet;
 
-use ballast_attach::cluster::{Asking, Cluster, ClusterError};
-use ballast_attach::steps::{self, Step};
+use ballast_attach::cluster::{Asking, Cluster};
+use ballast_kubernetes::Kubernetes;
 use tonic::{Request, Response, Status};
 
 use crate::answer::answer;
-use crate::error::{Refusal, required};
-use crate::kubernetes::Kubernetes;
+use crate::error::CallError;
 use crate::locks::Locks;
-use crate::modes;
-use crate::parameters::{Mutable, Parameters};
 use crate::v1::controller_server::Controller;
 use crate::v1::controller_service_capability::{Rpc, Type, rpc};
 use crate::v1::*;
@@ -52,7 +47,6 @@ pub const CAPABILITIES: [rpc::Type; 17] = [
     rpc::Type::ListVolumeHealth,
 ];
 
-/// Which hosts volumes may be published to.
 #[derive(Clone, Debug)]
 pub enum Hosts {
     /// Those with the name of a storage node, and these.
@@ -108,73 +102,12 @@ impl ControllerService {
     ) -> Result<Response<A>, Status>
     where
         A: Send + 'static,
-        F: Future<Output = Result<A, Refusal>> + Send + 'static,
+        F: Future<Output = Result<A, CallError>> + Send + 'static,
     {
         let asking = self.cluster.asked_by(&request);
         let work = work(self.clone(), asking, request.into_inner());
         let done = tokio::spawn(async move { answer(call, &about, work.await) });
-        done.await.unwrap_or_else(|_| Err(Refusal::CallBroken(call).into()))
-    }
-
-    async fn delete(&self, asking: &Asking, id: &str) -> Result<DeleteVolumeResponse, Refusal> {
-        let id = required("volume_id", id)?;
-        let _held = self.locks.hold(id)?;
-        match asking.volume(id).await {
-            Err(ClusterError::VolumeUnknown(_)) => {}
-            found => {
-                found?;
-                let request = ballast_api::v1::DeleteVolumeRequest { volume: id.to_owned() };
-                let delete = |client: ballast_api::Client| {
-                    let request = request.clone();
-                    async move { client.delete_volume(request).await }
-                };
-                asking.ask(delete).await?;
-                steps::reached(Step::VolumeDeleted);
-            }
-        }
-        Ok(DeleteVolumeResponse {})
-    }
-
-    async fn validate(
-        &self,
-        asking: &Asking,
-        request: ValidateVolumeCapabilitiesRequest,
-    ) -> Result<ValidateVolumeCapabilitiesResponse, Refusal> {
-        let id = required("volume_id", &request.volume_id)?;
-        if request.volume_capabilities.is_empty() {
-            return Err(Refusal::FieldMissing("volume_capabilities"));
-        }
-        let (volume, _) = asking.volume(id).await?;
-        let problem = modes::parse_all(&request.volume_capabilities)
-            .and_then(|_| Parameters::parse(&request.parameters))
-            .and_then(
-                |parameters| Ok(parameters.with(Mutable::parse(&request.mutable_parameters)?)),
-            )
-            .map(|parameters| {
-                let asked = [&request.parameters, &request.mutable_parameters]
-                    .iter()
-                    .any(|given| given.contains_key("replicas"));
-                (asked && parameters.replicas != volume.replicas)
-                    .then(|| format!("the volume has {} replicas", volume.replicas))
-                    .or(create::attribute_differs(&volume, &parameters.attributes))
-            });
-        let message = match problem {
-            Ok(None) => {
-                let confirmed = validate_volume_capabilities_response::Confirmed {
-                    volume_context: request.volume_context,
-                    volume_capabilities: request.volume_capabilities,
-                    parameters: request.parameters,
-                    mutable_parameters: request.mutable_parameters,
-                };
-                return Ok(ValidateVolumeCapabilitiesResponse {
-                    confirmed: Some(confirmed),
-                    message: String::new(),
-                });
-            }
-            Ok(Some(problem)) => problem,
-            Err(refusal) => refusal.to_string(),
-        };
-        Ok(ValidateVolumeCapabilitiesResponse { confirmed: None, message })
+        done.await.unwrap_or_else(|_| Err(CallError::CallBroken(call).into()))
     }
 }
 
@@ -185,7 +118,7 @@ impl Controller for ControllerService {
         request: Request<CreateVolumeRequest>,
     ) -> Result<Response<CreateVolumeResponse>, Status> {
         let about = request.get_ref().name.clone();
-        self.work("CreateVolume", request, about, |controller, asking, request| async move {
+        self.work("CreateVolume", request, about, async |controller, asking, request| {
             controller.create(&asking, &request).await
         })
         .await
@@ -196,7 +129,7 @@ impl Controller for ControllerService {
         request: Request<DeleteVolumeRequest>,
     ) -> Result<Response<DeleteVolumeResponse>, Status> {
         let about = request.get_ref().volume_id.clone();
-        self.work("DeleteVolume", request, about, |controller, asking, request| async move {
+        self.work("DeleteVolume", request, about, async |controller, asking, request| {
             controller.delete(&asking, &request.volume_id).await
         })
         .await
@@ -207,7 +140,7 @@ impl Controller for ControllerService {
         request: Request<ControllerPublishVolumeRequest>,
     ) -> Result<Response<ControllerPublishVolumeResponse>, Status> {
         let about = request.get_ref().volume_id.clone();
-        self.work("ControllerPublishVolume", request, about, |controller, asking, request| async move {
+        self.work("ControllerPublishVolume", request, about, async |controller, asking, request| {
             controller.publish(&asking, &request).await
         })
         .await
@@ -218,9 +151,12 @@ impl Controller for ControllerService {
         request: Request<ControllerUnpublishVolumeRequest>,
     ) -> Result<Response<ControllerUnpublishVolumeResponse>, Status> {
         let about = request.get_ref().volume_id.clone();
-        self.work("ControllerUnpublishVolume", request, about, |controller, asking, request| async move {
-            controller.unpublish(&asking, &request).await
-        })
+        self.work(
+            "ControllerUnpublishVolume",
+            request,
+            about,
+            async |controller, asking, request| controller.unpublish(&asking, &request).await,
+        )
         .await
     }
 
@@ -266,12 +202,9 @@ impl Controller for ControllerService {
         request: Request<ControllerExpandVolumeRequest>,
     ) -> Result<Response<ControllerExpandVolumeResponse>, Status> {
         let about = request.get_ref().volume_id.clone();
-        self.work(
-            "ControllerExpandVolume",
-            request,
-            about,
-            |controller, asking, request| async move { controller.expand(&asking, &request).await },
-        )
+        self.work("ControllerExpandVolume", request, about, async |controller, asking, request| {
+            controller.expand(&asking, &request).await
+        })
         .await
     }
 
@@ -289,7 +222,7 @@ impl Controller for ControllerService {
         request: Request<CreateSnapshotRequest>,
     ) -> Result<Response<CreateSnapshotResponse>, Status> {
         let about = request.get_ref().name.clone();
-        self.work("CreateSnapshot", request, about, |controller, asking, request| async move {
+        self.work("CreateSnapshot", request, about, async |controller, asking, request| {
             controller.snapshot(&asking, &request).await
         })
         .await
@@ -300,7 +233,7 @@ impl Controller for ControllerService {
         request: Request<DeleteSnapshotRequest>,
     ) -> Result<Response<DeleteSnapshotResponse>, Status> {
         let about = request.get_ref().snapshot_id.clone();
-        self.work("DeleteSnapshot", request, about, |controller, asking, request| async move {
+        self.work("DeleteSnapshot", request, about, async |controller, asking, request| {
             controller.remove_snapshot(&asking, &request.snapshot_id).await
         })
         .await
@@ -329,14 +262,9 @@ impl Controller for ControllerService {
         request: Request<ControllerModifyVolumeRequest>,
     ) -> Result<Response<ControllerModifyVolumeResponse>, Status> {
         let about = request.get_ref().volume_id.clone();
-        self.work(
-            "ControllerModifyVolume",
-            request,
-            about,
-            |controller, asking, request| async move {
-                modify::modify(&controller, &asking, &request).await
-            },
-        )
+        self.work("ControllerModifyVolume", request, about, async |controller, asking, request| {
+            controller.modify(&asking, &request).await
+        })
         .await
     }
 

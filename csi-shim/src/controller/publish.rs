@@ -12,7 +12,7 @@ use ballast_block::limits::HOST_NAME_BYTES_MAX;
 
 use super::{ControllerService, Hosts};
 use crate::context::PublishContext;
-use crate::error::{Refusal, required, required_host};
+use crate::error::{CallError, required, required_host};
 use crate::v1::{
     ControllerPublishVolumeRequest, ControllerPublishVolumeResponse,
     ControllerUnpublishVolumeRequest, ControllerUnpublishVolumeResponse,
@@ -20,12 +20,11 @@ use crate::v1::{
 use crate::{modes, replay};
 
 impl ControllerService {
-    /// Takes a lease for the host.
     pub(super) async fn publish(
         &self,
         asking: &Asking,
         request: &ControllerPublishVolumeRequest,
-    ) -> Result<ControllerPublishVolumeResponse, Refusal> {
+    ) -> Result<ControllerPublishVolumeResponse, CallError> {
         let id = required("volume_id", &request.volume_id)?;
         let host = required_host("node_id", &request.node_id)?;
         let wanted = modes::parse(request.volume_capability.as_ref())?;
@@ -58,9 +57,9 @@ impl ControllerService {
         Ok(ControllerPublishVolumeResponse { publish_context: context.to_map() })
     }
 
-    fn check_host(&self, host: &str, nodes: &[api::Node]) -> Result<(), Refusal> {
+    fn check_host(&self, host: &str, nodes: &[api::Node]) -> Result<(), CallError> {
         if host.len() > HOST_NAME_BYTES_MAX {
-            return Err(Refusal::HostImpossible {
+            return Err(CallError::HostImpossible {
                 host: host.to_owned(),
                 max: HOST_NAME_BYTES_MAX,
             });
@@ -69,7 +68,7 @@ impl ControllerService {
             Hosts::Any => true,
             Hosts::Known(more) => more.contains(host) || nodes.iter().any(|n| n.name == host),
         };
-        if known { Ok(()) } else { Err(Refusal::HostUnknown(host.to_owned())) }
+        if known { Ok(()) } else { Err(CallError::HostUnknown(host.to_owned())) }
     }
 
     /// Gives the host's lease back, or all of the volume's when no host is named. Then deletes
@@ -78,7 +77,7 @@ impl ControllerService {
         &self,
         asking: &Asking,
         request: &ControllerUnpublishVolumeRequest,
-    ) -> Result<ControllerUnpublishVolumeResponse, Refusal> {
+    ) -> Result<ControllerUnpublishVolumeResponse, CallError> {
         let id = required("volume_id", &request.volume_id)?;
         let _held = self.locks.hold(id)?;
         let mut hosts = end_leases(asking, id, &request.node_id).await?;

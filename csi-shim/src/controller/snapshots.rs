@@ -3,14 +3,14 @@
 //! Lookups use the cluster's latest state: external-snapshotter asks by id whether a snapshot is
 //! ready, and treats "not there" as an error. Only ids match, never names.
 
-use ballast_api::{Client, v1 as api};
+use ballast_api::v1 as api;
 use ballast_attach::cluster::{Asking, ClusterError};
 use ballast_attach::names::is_volume_id;
 use ballast_attach::steps::{self, Step};
 use tonic::Code;
 
 use super::{ControllerService, backups};
-use crate::error::{Refusal, required};
+use crate::error::{CallError, required};
 use crate::locks::Held;
 use crate::size::to_wire;
 use crate::v1::{
@@ -34,7 +34,7 @@ impl ControllerService {
         &self,
         asking: &Asking,
         request: &CreateSnapshotRequest,
-    ) -> Result<CreateSnapshotResponse, Refusal> {
+    ) -> Result<CreateSnapshotResponse, CallError> {
         let name = names::volume_name(required("name", &request.name)?);
         let volume = required("source_volume_id", &request.source_volume_id)?;
         let repository = parameters::repository_of(&request.parameters)?;
@@ -46,7 +46,7 @@ impl ControllerService {
             let volume = volume.to_owned();
             let request = api::CreateNamedBackupRequest { name: name.clone(), volume, repository };
             let created = backups::create(asking, request).await;
-            let snapshot = created.map_err(|refusal| undecided_unless_refused(name, refusal))?;
+            let snapshot = created.map_err(|error| undecided_unless_refused(name, error))?;
             return Ok(CreateSnapshotResponse { snapshot: Some(snapshot) });
         }
         let request = api::CreateSnapshotRequest {
@@ -54,16 +54,15 @@ impl ControllerService {
             name: name.clone(),
             ..Default::default()
         };
-        let create = |client: Client| {
-            let request = request.clone();
-            async move { client.create_snapshot(request).await }
-        };
-        let created = asking.ask(create).await.map_err(Refusal::from);
+        let created = asking
+            .ask(async |client| client.create_snapshot(request.clone()).await)
+            .await
+            .map_err(CallError::from);
         let snapshot = created
             .and_then(|answer| {
                 Ok(answer.snapshot.ok_or(ClusterError::AnswerIncomplete("snapshot"))?)
             })
-            .map_err(|refusal| undecided_unless_refused(name, refusal))?;
+            .map_err(|error| undecided_unless_refused(name, error))?;
         steps::reached(Step::SnapshotCreated);
         Ok(CreateSnapshotResponse { snapshot: Some(to_csi(&snapshot)) })
     }
@@ -73,27 +72,23 @@ impl ControllerService {
         &self,
         asking: &Asking,
         id: &str,
-    ) -> Result<DeleteSnapshotResponse, Refusal> {
+    ) -> Result<DeleteSnapshotResponse, CallError> {
         let id = required("snapshot_id", id)?;
         if backups::is_handle(id) {
             backups::delete(asking, id).await?;
         } else if is_volume_id(id) {
             let _held = self.hold_snapshot(id)?;
             let request = api::DeleteSnapshotRequest { snapshot: id.to_owned(), force: false };
-            let delete = |client: Client| {
-                let request = request.clone();
-                async move { client.delete_snapshot(request).await }
-            };
-            asking.ask(delete).await?;
+            asking.ask(async |client| client.delete_snapshot(request.clone()).await).await?;
             steps::reached(Step::SnapshotDeleted);
         }
         Ok(DeleteSnapshotResponse {})
     }
 
     /// Snapshots and volumes may have the same name, and no volume's name has a slash.
-    pub(super) fn hold_snapshot(&self, snapshot: &str) -> Result<Held, Refusal> {
+    pub(super) fn hold_snapshot(&self, snapshot: &str) -> Result<Held, CallError> {
         let held = self.locks.hold(&format!("snapshot/{snapshot}"));
-        held.map_err(|_| Refusal::SnapshotCallRunning(snapshot.to_owned()))
+        held.map_err(|_| CallError::SnapshotCallRunning(snapshot.to_owned()))
     }
 }
 
@@ -101,18 +96,14 @@ impl ControllerService {
 ///
 /// # Errors
 /// NOT_FOUND, also for a deleted snapshot and for a name.
-pub(super) async fn find(asking: &Asking, id: &str) -> Result<api::Snapshot, Refusal> {
-    let unknown = || Refusal::SnapshotUnknown(id.to_owned());
+pub(super) async fn find(asking: &Asking, id: &str) -> Result<api::Snapshot, CallError> {
+    let unknown = || CallError::SnapshotUnknown(id.to_owned());
     if !is_volume_id(id) {
         return Err(unknown());
     }
     let request =
         api::GetSnapshotRequest { snapshot: id.to_owned(), fresh: true, with_space: false };
-    let get = |client: Client| {
-        let request = request.clone();
-        async move { client.get_snapshot(request).await }
-    };
-    match asking.ask(get).await {
+    match asking.ask(async |client| client.get_snapshot(request.clone()).await).await {
         Ok(answer) => Ok(answer.snapshot.ok_or(ClusterError::AnswerIncomplete("snapshot"))?),
         Err(error) if error.is(Code::NotFound) => Err(unknown()),
         Err(error) => Err(error.into()),
@@ -121,15 +112,15 @@ pub(super) async fn find(asking: &Asking, id: &str) -> Result<api::Snapshot, Ref
 
 /// After a final code the orchestrator drops the snapshot, and one that is still taken would stay
 /// for ever. So every failure that leaves the outcome open asks for a retry.
-pub(super) fn undecided_unless_refused(name: String, refusal: Refusal) -> Refusal {
-    match NOTHING_RECORDED.contains(&refusal.code()) {
-        true => refusal,
-        false => Refusal::SnapshotUndecided { name, seen: Box::new(refusal) },
+pub(super) fn undecided_unless_refused(name: String, error: CallError) -> CallError {
+    match NOTHING_RECORDED.contains(&error.code()) {
+        true => error,
+        false => CallError::SnapshotUndecided { name, seen: Box::new(error) },
     }
 }
 
 /// One snapshot, ready or not.
-pub(super) async fn get(asking: &Asking, id: &str) -> Result<GetSnapshotResponse, Refusal> {
+pub(super) async fn get(asking: &Asking, id: &str) -> Result<GetSnapshotResponse, CallError> {
     let snapshot = match backups::is_handle(required("snapshot_id", id)?) {
         true => backups::find(asking, id).await?,
         false => to_csi(&find(asking, id).await?),
@@ -142,9 +133,9 @@ pub(super) async fn get(asking: &Asking, id: &str) -> Result<GetSnapshotResponse
 pub(super) async fn list(
     asking: &Asking,
     request: &ListSnapshotsRequest,
-) -> Result<ListSnapshotsResponse, Refusal> {
+) -> Result<ListSnapshotsResponse, CallError> {
     let wanted = usize::try_from(request.max_entries)
-        .map_err(|_| Refusal::EntriesInvalid(request.max_entries))?;
+        .map_err(|_| CallError::EntriesInvalid(request.max_entries))?;
     let volume = request.source_volume_id.as_str();
     if !volume.is_empty() && !is_volume_id(volume) {
         return Ok(ListSnapshotsResponse::default());
@@ -157,7 +148,7 @@ pub(super) async fn list(
         id => find(asking, id).await.map(|snapshot| (cut([snapshot]).collect(), String::new())),
     };
     let (snapshots, next_token) = match found {
-        Err(refusal) if refusal.code() == Code::NotFound => Default::default(),
+        Err(error) if error.code() == Code::NotFound => Default::default(),
         found => found?,
     };
     let of_volume = snapshots
@@ -173,7 +164,7 @@ async fn pages(
     volume: &str,
     wanted: usize,
     mut token: String,
-) -> Result<(Vec<Snapshot>, String), Refusal> {
+) -> Result<(Vec<Snapshot>, String), CallError> {
     let mut snapshots = Vec::new();
     loop {
         let page = api::ListSnapshotsRequest {
@@ -183,13 +174,10 @@ async fn pages(
             fresh: true,
             ..Default::default()
         };
-        let list = |client: Client| {
-            let page = page.clone();
-            async move { client.list_snapshots(page).await }
-        };
-        let page = match asking.ask(list).await {
+        let page = match asking.ask(async |client| client.list_snapshots(page.clone()).await).await
+        {
             Err(error) if error.is(Code::InvalidArgument) => {
-                return Err(Refusal::TokenInvalid(token));
+                return Err(CallError::TokenInvalid(token));
             }
             page => page?,
         };

@@ -6,24 +6,24 @@
 use std::collections::BTreeSet;
 
 use ballast_attach::cluster::Asking;
+use ballast_kubernetes::KubernetesError;
 
 use super::ControllerService;
-use crate::error::Refusal;
-use crate::kubernetes::{KubernetesError, allowed_nodes, class_of};
+use crate::error::CallError;
+use crate::kubernetes::{allowed_nodes, class_of};
 use crate::names::{self, NODE_TOPOLOGY_KEY};
 use crate::parameters::{CLAIM_NAME, CLAIM_NAMESPACE, Placement};
 use crate::v1::{CreateVolumeRequest, Topology};
 
-/// Calls that ask Kubernetes at a time. Each runs a process of several MiB in a container of
+/// Calls that ask Kubernetes at a time. Each may read a list of several MiB in a container of
 /// 128 MiB, and the provisioner makes up to 100 calls at once.
 const KUBERNETES_CALLS_MAX: usize = 4;
 
-static TURNS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(KUBERNETES_CALLS_MAX);
+static SLOTS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(KUBERNETES_CALLS_MAX);
 
 /// A class's `allowedTopologies`. It is empty if the class has none, or if that is unknown.
 #[derive(Default)]
 pub(super) struct Restriction {
-    /// The class's name, if it is known.
     pub class: String,
     /// What becomes the PersistentVolume's node affinity.
     pub terms: Vec<Topology>,
@@ -36,19 +36,20 @@ impl ControllerService {
     pub(super) async fn restriction(
         &self,
         request: &CreateVolumeRequest,
-    ) -> Result<Restriction, Refusal> {
+    ) -> Result<Restriction, CallError> {
         let claim = request.parameters.get(CLAIM_NAMESPACE).zip(request.parameters.get(CLAIM_NAME));
         let (Some(kubernetes), Some((namespace, claim)), Some(requirement)) =
             (&self.kubernetes, claim, &request.accessibility_requirements)
         else {
             return Ok(Restriction::default());
         };
-        let _turn = TURNS.acquire().await.expect("nobody closes it");
+        let _slot = SLOTS.acquire().await.expect("nobody closes it");
         let read = async {
-            let Some(class) = class_of(kubernetes, namespace, claim).await? else {
+            let client = kubernetes.client()?;
+            let Some(class) = class_of(&client, namespace, claim).await? else {
                 return Ok(Restriction::default());
             };
-            Ok(match allowed_nodes(kubernetes, &class).await? {
+            Ok(match allowed_nodes(&client, &class).await? {
                 Some(hosts) => Restriction { class, terms: requirement.requisite.clone(), hosts },
                 None => Restriction { class, ..Restriction::default() },
             })
@@ -56,7 +57,7 @@ impl ControllerService {
         match read.await {
             Ok(restriction) => Ok(restriction),
             // The provisioner calls again, and needs that API for the PersistentVolume anyway.
-            Err(error @ KubernetesError::Silent(_)) => Err(Refusal::ClassUnread(error)),
+            Err(error @ KubernetesError::Unavailable(_)) => Err(CallError::ClassUnread(error)),
             Err(error) => {
                 tracing::warn!(namespace, claim, %error, "allowedTopologies is ignored");
                 Ok(Restriction::default())
@@ -73,7 +74,7 @@ impl Restriction {
         asking: &Asking,
         request: &CreateVolumeRequest,
         placement: Placement,
-    ) -> Result<Vec<String>, Refusal> {
+    ) -> Result<Vec<String>, CallError> {
         // The provisioner lists all other hosts after the pod's alphabetically. Following that list
         // would put every volume on the same nodes.
         let first = request

@@ -8,7 +8,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use ballast_api::{Client, v1 as api};
+use ballast_api::v1 as api;
 use ballast_attach::cluster::Asking;
 use ballast_attach::host::{HostError, disks, tools};
 use ballast_attach::steps::{self, Step};
@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 
 use super::journal;
 use super::record::Record;
-use crate::error::Refusal;
+use crate::error::CallError;
 use crate::modes::FILE_SYSTEMS;
 
 /// How long making a file system may take: little is written to a blank volume.
@@ -30,8 +30,8 @@ const CHECK_TIME: Duration = Duration::from_mins(15);
 ///
 /// # Errors
 /// When it holds another type, or was written to but holds nothing recognisable.
-/// [`Refusal::WritesNeeded`] when it could be mounted if the device accepted writes.
-pub fn ensure(asking: &Asking, record: &Record, device: &Path) -> Result<String, Refusal> {
+/// [`CallError::WritesNeeded`] when it could be mounted if the device accepted writes.
+pub fn ensure(asking: &Asking, record: &Record, device: &Path) -> Result<String, CallError> {
     if record.is_writable() {
         let answer = ask(asking, record, api::VolumeContent::Formatting)?;
         if !answer.refused {
@@ -48,7 +48,7 @@ pub fn ensure(asking: &Asking, record: &Record, device: &Path) -> Result<String,
     }
     let Some(found) = disks::probe(device)? else { return Err(why_nothing(asking, record)?) };
     let is_inherited =
-        || Ok::<_, Refusal>(FILE_SYSTEMS.contains(&&*found) && is_clone(asking, record)?);
+        || Ok::<_, CallError>(FILE_SYSTEMS.contains(&&*found) && is_clone(asking, record)?);
     if found != record.fs_type && !is_inherited()? {
         let problem = format!("it holds {found}, and {} is wanted", record.fs_type);
         return Err(unusable(record, &problem));
@@ -60,23 +60,22 @@ pub fn ensure(asking: &Asking, record: &Record, device: &Path) -> Result<String,
     } else if journal::must_be_replayed(&found, device)? {
         let why = "it was copied while it was mounted, or its last host ended without an unmount, \
                    so confirmed writes may be in its journal only";
-        return Err(Refusal::WritesNeeded { volume: record.volume_id.clone(), why });
+        return Err(CallError::WritesNeeded { volume: record.volume_id.clone(), why });
     }
     Ok(found)
 }
 
-fn is_clone(asking: &Asking, record: &Record) -> Result<bool, Refusal> {
+fn is_clone(asking: &Asking, record: &Record) -> Result<bool, CallError> {
     Ok(Handle::current().block_on(asking.volume(&record.volume_id))?.0.origin.is_some())
 }
 
-/// Why no file system is found.
-fn why_nothing(asking: &Asking, record: &Record) -> Result<Refusal, Refusal> {
+fn why_nothing(asking: &Asking, record: &Record) -> Result<CallError, CallError> {
     // Query without an epoch, as any caller may: a read-only lease can't set content.
     let asked = set(asking, record, api::VolumeContent::Unspecified, 0)?;
     Ok(match asked.ever_written {
         false if is_clone(asking, record)? => {
             let why = "its source was blank, so a file system has to be made";
-            Refusal::WritesNeeded { volume: record.volume_id.clone(), why }
+            CallError::WritesNeeded { volume: record.volume_id.clone(), why }
         }
         false => unusable(
             record,
@@ -93,10 +92,7 @@ fn why_nothing(asking: &Asking, record: &Record) -> Result<Refusal, Refusal> {
 }
 
 /// Notes that a volume is used as a raw device, so that nobody ever formats it.
-///
-/// # Errors
-/// When the cluster can't be asked.
-pub fn ensure_raw(asking: &Asking, record: &Record) -> Result<(), Refusal> {
+pub fn ensure_raw(asking: &Asking, record: &Record) -> Result<(), CallError> {
     if record.read_only {
         return Ok(());
     }
@@ -108,7 +104,7 @@ fn ask(
     asking: &Asking,
     record: &Record,
     content: api::VolumeContent,
-) -> Result<api::SetVolumeContentResponse, Refusal> {
+) -> Result<api::SetVolumeContentResponse, CallError> {
     set(asking, record, content, record.attached().1)
 }
 
@@ -117,18 +113,15 @@ fn set(
     record: &Record,
     content: api::VolumeContent,
     epoch: u64,
-) -> Result<api::SetVolumeContentResponse, Refusal> {
+) -> Result<api::SetVolumeContentResponse, CallError> {
     let request = api::SetVolumeContentRequest {
         volume: record.attached().0.to_owned(),
         content: content as i32,
         fs_type: record.fs_type.clone(),
         epoch,
     };
-    let set = |client: Client| {
-        let request = request.clone();
-        async move { client.set_volume_content(request).await }
-    };
-    Ok(Handle::current().block_on(asking.ask(set))?)
+    Ok(Handle::current()
+        .block_on(asking.ask(async |client| client.set_volume_content(request.clone()).await))?)
 }
 
 /// Runs mkfs. A blank volume reads as zeroes and needs no zeroing; one that an interrupted attempt
@@ -146,7 +139,7 @@ fn make(device: &Path, fs_type: &str, ever_written: bool) -> Result<(), HostErro
     tools::must(program, &[options, &[device.as_str()]].concat(), MAKE_TIME).map(drop)
 }
 
-fn check_ext4(record: &Record, device: &Path) -> Result<(), Refusal> {
+fn check_ext4(record: &Record, device: &Path) -> Result<(), CallError> {
     let name = device.display().to_string();
     let ended = tools::run("e2fsck", &["-p", &name], CHECK_TIME)?;
     match ended.code {
@@ -162,12 +155,11 @@ fn check_ext4(record: &Record, device: &Path) -> Result<(), Refusal> {
         }
         _ => {
             let said = tools::failed("e2fsck", &ended).to_string();
-            Err(Refusal::CheckFailed { volume: record.volume_id.clone(), said })
+            Err(CallError::CheckFailed { volume: record.volume_id.clone(), said })
         }
     }
 }
 
-/// Why a volume can't be mounted.
-pub fn unusable(record: &Record, problem: &str) -> Refusal {
-    Refusal::ContentUnusable { volume: record.volume_id.clone(), problem: problem.to_owned() }
+pub fn unusable(record: &Record, problem: &str) -> CallError {
+    CallError::ContentUnusable { volume: record.volume_id.clone(), problem: problem.to_owned() }
 }

@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 
 use super::Worker;
 use super::record::Record;
-use crate::error::Refusal;
+use crate::error::CallError;
 use crate::replay;
 
 /// How often the leases behind replay copies are checked, and the time for each check: a reader
@@ -52,7 +52,7 @@ fn end_if_over(
     runtime: &Handle,
     asking: &Asking,
     record: &Record,
-) -> Result<bool, Refusal> {
+) -> Result<bool, CallError> {
     let (volume, (copy, _)) = (&record.volume_id, record.attached());
     // Another cluster would know neither, while their own still serves them.
     let is_known = |id| runtime.block_on(asking.find(id)).map(|found| found.is_some());

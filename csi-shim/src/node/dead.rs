@@ -14,7 +14,7 @@ use nix::errno::Errno;
 
 use super::Worker;
 use super::record::Record;
-use crate::error::Refusal;
+use crate::error::CallError;
 use crate::limits::SILENCE;
 
 /// Superblock options of a file system that has stopped accepting writes. Newer kernels use the
@@ -32,7 +32,7 @@ impl Worker {
         asking: &Asking,
         record: &Record,
         target: Option<&Path>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CallError> {
         let attacher = self.attacher(record);
         if attacher.has_vanished(&record.attachment())? && self.is_published(record)?.is_none() {
             tracing::warn!(
@@ -57,7 +57,7 @@ impl Worker {
             (Some(_), None) => return Ok(()),
             (Some(other), Some(_)) => {
                 let volume = record.volume_id.clone();
-                return Err(Refusal::FileSystemDead { volume, target: other });
+                return Err(CallError::FileSystemDead { volume, target: other });
             }
         }
         // The mount is missing if an earlier call stopped halfway. The orchestrator still considers

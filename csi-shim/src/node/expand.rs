@@ -6,7 +6,7 @@ use ballast_attach::steps::{self, Step};
 use tokio::runtime::Handle;
 
 use super::{Worker, fill, known_id, place};
-use crate::error::{Refusal, required};
+use crate::error::{CallError, required};
 use crate::modes;
 use crate::size::{Wanted, to_wire};
 use crate::v1::{NodeExpandVolumeRequest, NodeExpandVolumeResponse};
@@ -17,7 +17,7 @@ impl Worker {
         &self,
         asking: &Asking,
         request: &NodeExpandVolumeRequest,
-    ) -> Result<NodeExpandVolumeResponse, Refusal> {
+    ) -> Result<NodeExpandVolumeResponse, CallError> {
         let id = required("volume_id", &request.volume_id)?;
         let path = place("volume_path", &request.volume_path)?;
         let wanted = Wanted::parse(request.capacity_range.as_ref())?;
@@ -26,7 +26,7 @@ impl Worker {
         }
         let id = known_id(id)?;
         let _held = self.hold(id)?;
-        let missing = || Refusal::NotAt { volume: id.to_owned(), path: path.clone() };
+        let missing = || CallError::NotAt { volume: id.to_owned(), path: path.clone() };
         let record = self.records.read(id)?.ok_or_else(missing)?;
         let here = record.staging == path
             || record.published.iter().any(|published| published.target == path);
@@ -36,7 +36,7 @@ impl Worker {
         let required = wanted.required.unwrap_or(0);
         let volume = Handle::current().block_on(asking.grown(id, required))?;
         if let Some(problem) = wanted.problem_with(volume.size_bytes) {
-            return Err(Refusal::CapacityOutOfRange(format!(
+            return Err(CallError::CapacityOutOfRange(format!(
                 "volume {:?}: {problem}; expand it in the controller first",
                 volume.name
             )));

@@ -14,7 +14,7 @@ use ballast_attach::host::{HostError, disks, mounts, superblock, tools};
 use super::content::unusable;
 use super::options;
 use super::record::Record;
-use crate::error::Refusal;
+use crate::error::CallError;
 use crate::limits::UNFILLED_BYTES;
 
 /// Time limit for the full check that an offline resize needs, since a pod is waiting. A file
@@ -28,7 +28,7 @@ const GROW_TIME: Duration = Duration::from_mins(5);
 ///
 /// # Errors
 /// When the file system is damaged, or is left unmounted.
-pub fn fill(record: &Record, device: &Path) -> Result<(), Refusal> {
+pub fn fill(record: &Record, device: &Path) -> Result<(), CallError> {
     let volume = &record.volume_id;
     if record.read_only || !is_smaller(device).unwrap_or(false) {
         return Ok(());
@@ -48,12 +48,9 @@ pub fn fill(record: &Record, device: &Path) -> Result<(), Refusal> {
 }
 
 /// The type of the staged file system.
-///
-/// # Errors
-/// When none is mounted.
-pub fn mounted_type(record: &Record) -> Result<String, Refusal> {
+pub fn mounted_type(record: &Record) -> Result<String, CallError> {
     let mounted = mounts::at(&record.staging)?;
-    mounted.map(|mount| mount.fs_type).ok_or_else(|| Refusal::NotStaged(record.volume_id.clone()))
+    mounted.map(|mount| mount.fs_type).ok_or_else(|| CallError::NotStaged(record.volume_id.clone()))
 }
 
 fn is_smaller(device: &Path) -> Result<bool, HostError> {
@@ -62,9 +59,6 @@ fn is_smaller(device: &Path) -> Result<bool, HostError> {
 }
 
 /// Grows a mounted file system to the size of its device.
-///
-/// # Errors
-/// When its tool fails.
 pub fn grow_mounted(record: &Record, device: &Path, fs_type: &str) -> Result<(), HostError> {
     let (device, staging) = (device.display().to_string(), record.staging.display().to_string());
     match fs_type {
@@ -73,7 +67,7 @@ pub fn grow_mounted(record: &Record, device: &Path, fs_type: &str) -> Result<(),
     }
 }
 
-fn grow_unmounted(record: &Record, device: &Path) -> Result<(), Refusal> {
+fn grow_unmounted(record: &Record, device: &Path) -> Result<(), CallError> {
     let volume = &record.volume_id;
     // resize2fs requires a full check since the last mount.
     if !is_whole(record, device)? {
@@ -96,7 +90,7 @@ fn grow_unmounted(record: &Record, device: &Path) -> Result<(), Refusal> {
 }
 
 /// Runs a full check. Returns false if it timed out.
-fn is_whole(record: &Record, device: &Path) -> Result<bool, Refusal> {
+fn is_whole(record: &Record, device: &Path) -> Result<bool, CallError> {
     let name = device.display().to_string();
     match tools::run("e2fsck", &["-f", "-p", &name], WHOLE_CHECK_TIME) {
         Ok(ended) if ended.code <= 2 => Ok(true),

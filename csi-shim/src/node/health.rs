@@ -5,7 +5,7 @@ use ballast_attach::cluster::ClusterError;
 
 use super::record::Record;
 use super::{Worker, dead, known_id};
-use crate::error::{Refusal, required};
+use crate::error::{CallError, required};
 use crate::health::entry;
 use crate::v1::StorageHealthErrorType::{StorageDegraded, StorageUnreachable};
 use crate::v1::VolumeHealthErrorType::{Degraded, Inaccessible};
@@ -18,14 +18,16 @@ const NO_SERVER: &str = "no storage node serves this host, and requests wait: se
 const ENDED: &str = "this host's lease has ended or its device is gone, and requests fail: delete the volume's pods";
 const SHUT_DOWN: &str = "the file system has shut down after an error: delete the volume's pods, and it is mounted again";
 
-/// NodeGetVolumeHealth.
-pub(super) fn of_volume(worker: &Worker, id: &str) -> Result<NodeGetVolumeHealthResponse, Refusal> {
+pub(super) fn of_volume(
+    worker: &Worker,
+    id: &str,
+) -> Result<NodeGetVolumeHealthResponse, CallError> {
     let record = worker.records.read(known_id(required("volume_id", id)?)?)?;
     let record = record.ok_or_else(|| ClusterError::VolumeUnknown(id.to_owned()))?;
     Ok(NodeGetVolumeHealthResponse { volume_health: Some(of(worker, &record)?) })
 }
 
-pub(super) fn of(worker: &Worker, record: &Record) -> Result<VolumeHealth, Refusal> {
+pub(super) fn of(worker: &Worker, record: &Record) -> Result<VolumeHealth, CallError> {
     let device = match worker.attacher(record).condition(&record.attachment())? {
         Condition::Sound => None,
         Condition::PathMissing => Some(entry(Degraded, "path-missing", PATH_MISSING)),
@@ -39,7 +41,7 @@ pub(super) fn of(worker: &Worker, record: &Record) -> Result<VolumeHealth, Refus
 }
 
 /// NodeGetStorageHealth. A device whose lease has ended says nothing about the storage.
-pub(super) fn of_storage(worker: &Worker) -> Result<NodeGetStorageHealthResponse, Refusal> {
+pub(super) fn of_storage(worker: &Worker) -> Result<NodeGetStorageHealthResponse, CallError> {
     let condition = |record: &Record| worker.attacher(record).condition(&record.attachment());
     let mut all: Vec<Condition> =
         worker.records.all().iter().map(condition).collect::<Result<_, _>>()?;

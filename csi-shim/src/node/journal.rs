@@ -12,9 +12,6 @@ use ballast_attach::host::{HostError, disks, tools};
 const JOURNAL_TIME: Duration = Duration::from_mins(1);
 
 /// Whether the journal of an unmounted file system holds unapplied changes.
-///
-/// # Errors
-/// When the device can't be read, or holds no file system of this type.
 pub fn must_be_replayed(fs_type: &str, device: &Path) -> Result<bool, HostError> {
     let unknown = |said: &str| {
         HostError::Unexpected(format!(

@@ -31,11 +31,12 @@ use ballast_attach::host::{HostError, mounts};
 use ballast_attach::names::is_volume_id;
 use ballast_attach::protocols::Attachers;
 use ballast_attach::server_list::ServerList;
+use ballast_kubernetes::{Kubernetes, ZONE_KEY};
 use tonic::{Request, Response, Status};
 
 use crate::answer::answer;
-use crate::error::{Refusal, required};
-use crate::kubernetes::{Kubernetes, ZONE_KEY, zone};
+use crate::error::{CallError, required};
+use crate::kubernetes::zone;
 use crate::locks::{Held, Locks};
 use crate::names::{self, NODE_TOPOLOGY_KEY};
 use crate::v1::node_server::Node;
@@ -57,15 +58,14 @@ pub const CAPABILITIES: [rpc::Type; 7] = [
 /// What the command line says about this host.
 #[derive(Clone, Debug)]
 pub struct Host {
-    /// Its name.
     pub node_id: String,
-    /// Its topology, without its name.
+    /// Topology segments other than the name.
     pub segments: BTreeMap<String, String>,
     /// The most volumes; 0 = no limit of its own.
     pub max_volumes: u32,
     /// NBD addresses to try first.
     pub addresses: Vec<Address>,
-    /// Who knows its zone.
+    /// Where the host's zone is read.
     pub kubernetes: Option<Kubernetes>,
 }
 
@@ -102,9 +102,6 @@ struct Worker {
 
 impl NodeService {
     /// `state` is a folder that exists. Call it inside the runtime.
-    ///
-    /// # Errors
-    /// When records can't be kept there.
     pub fn new(
         host: Host,
         cluster: Cluster,
@@ -121,13 +118,12 @@ impl NodeService {
         Ok(NodeService { cluster, worker })
     }
 
-    /// Does a call's work on a thread.
     async fn work<Q, A>(
         &self,
         call: &'static str,
         request: Request<Q>,
         about: String,
-        work: impl FnOnce(&Worker, &Asking, Q) -> Result<A, Refusal> + Send + 'static,
+        work: impl FnOnce(&Worker, &Asking, Q) -> Result<A, CallError> + Send + 'static,
     ) -> Result<Response<A>, Status>
     where
         Q: Send + 'static,
@@ -139,23 +135,22 @@ impl NodeService {
         let done = tokio::task::spawn_blocking(move || {
             answer(call, &about, work(&worker, &asking, request))
         });
-        done.await.unwrap_or_else(|_| Err(Refusal::CallBroken(call).into()))
+        done.await.unwrap_or_else(|_| Err(CallError::CallBroken(call).into()))
     }
 }
 
 impl Worker {
-    fn hold(&self, volume_id: &str) -> Result<Held, Refusal> {
+    fn hold(&self, volume_id: &str) -> Result<Held, CallError> {
         self.locks.hold(required("volume_id", volume_id)?)
     }
 
-    /// The attacher of a staged volume.
     fn attacher(&self, record: &Record) -> &dyn Attacher {
         self.attachers.of(record.protocol)
     }
 }
 
 /// Checks that an id is a UUID, and so a safe file name. Any other id is an unknown volume.
-fn known_id(volume_id: &str) -> Result<&str, Refusal> {
+fn known_id(volume_id: &str) -> Result<&str, CallError> {
     match is_volume_id(volume_id) {
         true => Ok(volume_id),
         false => Err(ClusterError::VolumeUnknown(volume_id.to_owned()).into()),
@@ -163,20 +158,20 @@ fn known_id(volume_id: &str) -> Result<&str, Refusal> {
 }
 
 /// An absolute path, as the mount table has it.
-fn path(field: &'static str, text: &str) -> Result<PathBuf, Refusal> {
+fn path(field: &'static str, text: &str) -> Result<PathBuf, CallError> {
     let text = text.trim_end_matches('/');
     let plain = text.starts_with('/') && !text.split('/').any(|part| part == "..");
     match text {
-        "" => Err(Refusal::FieldMissing(field)),
+        "" => Err(CallError::FieldMissing(field)),
         _ if plain => Ok(mounts::resolve(Path::new(text))),
-        _ => Err(Refusal::PathInvalid { field, path: text.to_owned() }),
+        _ => Err(CallError::PathInvalid { field, path: text.to_owned() }),
     }
 }
 
 /// The path at which to look for a staged volume. Accepts any text: a bad path is just NOT_FOUND.
-fn place(field: &'static str, text: &str) -> Result<PathBuf, Refusal> {
+fn place(field: &'static str, text: &str) -> Result<PathBuf, CallError> {
     match text.trim_end_matches('/') {
-        "" => Err(Refusal::FieldMissing(field)),
+        "" => Err(CallError::FieldMissing(field)),
         text => Ok(mounts::resolve(Path::new(text))),
     }
 }

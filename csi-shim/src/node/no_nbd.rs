@@ -10,7 +10,6 @@ use ballast_attach::host::HostError;
 pub struct NoNbd;
 
 impl NoNbd {
-    /// Whether this is such a host.
     pub fn suits_this_host() -> bool {
         !Path::new("/sys/module/nbd").exists() && Path::new("/sys/module/nvme_tcp").exists()
     }

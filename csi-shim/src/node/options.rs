@@ -5,7 +5,7 @@ use std::path::Path;
 use ballast_attach::host::{HostError, mounts};
 
 use super::record::Record;
-use crate::error::Refusal;
+use crate::error::CallError;
 
 /// The options with which ext4 and xfs skip the replay of their journals.
 const NO_REPLAY: [&str; 2] = ["noload", "norecovery"];
@@ -14,7 +14,7 @@ const NO_REPLAY: [&str; 2] = ["noload", "norecovery"];
 ///
 /// # Errors
 /// When mount(8) fails. If an option is the cause, the error names it.
-pub fn mount(record: &Record, device: &Path, fs_type: &str) -> Result<(), Refusal> {
+pub fn mount(record: &Record, device: &Path, fs_type: &str) -> Result<(), CallError> {
     let asked = asked(record, fs_type)?;
     let mut options = asked.clone();
     if fs_type == "xfs" && !options.iter().any(|option| option == "nouuid") {
@@ -38,7 +38,7 @@ pub fn mount(record: &Record, device: &Path, fs_type: &str) -> Result<(), Refusa
     }
     let quoted: Vec<String> = unknown.iter().map(|option| format!("{option:?}")).collect();
     let (volume, fs_type) = (record.volume_id.clone(), fs_type.to_owned());
-    Err(Refusal::OptionsUnknown { volume, fs_type, options: quoted.join(" or ") })
+    Err(CallError::OptionsUnknown { volume, fs_type, options: quoted.join(" or ") })
 }
 
 /// The orchestrator's options that apply to this mount.

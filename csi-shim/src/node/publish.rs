@@ -11,7 +11,7 @@ use ballast_attach::steps::{self, Step};
 
 use super::record::{Published, Record};
 use super::{Worker, known_id, path};
-use crate::error::{Refusal, required};
+use crate::error::{CallError, required};
 use crate::modes::{self, Use};
 use crate::v1::{
     NodePublishVolumeRequest, NodePublishVolumeResponse, NodeUnpublishVolumeRequest,
@@ -22,24 +22,23 @@ use crate::v1::{
 const UNMOUNT_TIME: Duration = Duration::from_secs(20);
 
 impl Worker {
-    /// Binds the staged volume to the target path.
     pub(super) fn publish(
         &self,
         asking: &Asking,
         request: &NodePublishVolumeRequest,
-    ) -> Result<NodePublishVolumeResponse, Refusal> {
+    ) -> Result<NodePublishVolumeResponse, CallError> {
         let id = required("volume_id", &request.volume_id)?;
         let target = path("target_path", &request.target_path)?;
         let wanted = modes::parse(request.volume_capability.as_ref())?;
         if request.staging_target_path.is_empty() {
-            return Err(Refusal::NotStaged(id.to_owned()));
+            return Err(CallError::NotStaged(id.to_owned()));
         }
         let id = known_id(id)?;
         let _held = self.hold(id)?;
         let staged = self.records.read(id)?;
-        let record = staged.ok_or_else(|| Refusal::NotStaged(id.to_owned()))?;
+        let record = staged.ok_or_else(|| CallError::NotStaged(id.to_owned()))?;
         if record.block != wanted.access.is_block() {
-            return Err(Refusal::StagedDiffers(id.to_owned()));
+            return Err(CallError::StagedDiffers(id.to_owned()));
         }
         let read_only = request.readonly || wanted.read_only || record.read_only;
         self.revive(asking, &record, Some(&target))?;
@@ -77,7 +76,7 @@ impl Worker {
     }
 
     /// What is bound: the mounted file system, or the device.
-    fn source(&self, record: &Record) -> Result<PathBuf, Refusal> {
+    fn source(&self, record: &Record) -> Result<PathBuf, CallError> {
         let device = self.device(record)?;
         if record.block {
             return Ok(device);
@@ -85,7 +84,7 @@ impl Worker {
         let numbers = mounts::device_numbers(&device)?;
         match mounts::at(&record.staging)? {
             Some(mounted) if mounted.device == numbers => Ok(record.staging.clone()),
-            _ => Err(Refusal::NotStaged(record.volume_id.clone())),
+            _ => Err(CallError::NotStaged(record.volume_id.clone())),
         }
     }
 
@@ -96,14 +95,14 @@ impl Worker {
         wanted: &Use,
         target: &Path,
         read_only: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CallError> {
         let known = record.published.iter().find(|published| published.target == target);
         if let Some(known) = known {
             if known.read_only == read_only {
                 return Ok(());
             }
             if mounts::at(target)?.is_some() {
-                return Err(Refusal::PublishedDiffers {
+                return Err(CallError::PublishedDiffers {
                     volume: record.volume_id.clone(),
                     target: target.to_owned(),
                 });
@@ -119,7 +118,7 @@ impl Worker {
             }
         }
         if let Some(other) = others.first().filter(|_| one) {
-            return Err(Refusal::PublishedOnce {
+            return Err(CallError::PublishedOnce {
                 volume: record.volume_id.clone(),
                 target: other.target.clone(),
             });
@@ -133,7 +132,7 @@ impl Worker {
     pub(super) fn unpublish(
         &self,
         request: &NodeUnpublishVolumeRequest,
-    ) -> Result<NodeUnpublishVolumeResponse, Refusal> {
+    ) -> Result<NodeUnpublishVolumeResponse, CallError> {
         let id = required("volume_id", &request.volume_id)?;
         let target = path("target_path", &request.target_path)?;
         let _held = self.hold(id)?;

@@ -47,7 +47,6 @@ mod version {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Record {
-    /// How it is attached.
     #[serde(rename = "version", with = "version")]
     pub protocol: Protocol,
     pub volume_id: String,
@@ -57,7 +56,6 @@ pub struct Record {
     pub epoch: u64,
     /// Where it is served, separated by commas.
     addresses: String,
-    /// Whether the lease forbids writes.
     pub read_only: bool,
     /// Whether a second publish is refused.
     pub single_publisher: bool,
@@ -79,9 +77,7 @@ pub struct Record {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Published {
-    /// The path that the pod sees.
     pub target: PathBuf,
-    /// Whether the pod's access is read-only.
     pub read_only: bool,
 }
 
@@ -89,13 +85,10 @@ pub struct Published {
 #[derive(Debug)]
 pub struct Staging<'a> {
     pub volume_id: &'a str,
-    /// The controller's publish context.
     pub context: &'a context::PublishContext,
     /// Servers, those of this host's command line first.
     pub addresses: Vec<Address>,
-    /// How it is used.
     pub access: &'a Access,
-    /// The chosen file system type.
     pub fs_type: String,
     pub staging: &'a Path,
 }
@@ -145,17 +138,14 @@ impl Record {
         }
     }
 
-    /// Whether the attached device accepts writes.
     pub fn is_writable(&self) -> bool {
         !self.read_only || self.copy.is_some()
     }
 
-    /// How the volume is attached.
     pub fn plan(&self) -> Plan {
         Plan { protocol: self.protocol, epoch: self.attached().1, attachment: self.attachment() }
     }
 
-    /// What the attacher needs.
     pub fn attachment(&self) -> Attachment {
         Attachment {
             owner: DRIVER.to_owned(),
@@ -171,7 +161,6 @@ impl Record {
         names::read_only_devices(&self.volume_id, self.epoch)
     }
 
-    /// The name of the read-only device at a target.
     pub fn read_only_device(&self, target: &Path) -> String {
         names::read_only_device(&self.volume_id, self.epoch, target)
     }
@@ -187,7 +176,6 @@ fn joined(addresses: &[Address]) -> String {
     addresses.iter().map(Address::as_str).collect::<Vec<_>>().join(",")
 }
 
-/// The folder of records.
 #[derive(Clone, Debug)]
 pub struct Records {
     folder: PathBuf,
@@ -195,9 +183,6 @@ pub struct Records {
 
 impl Records {
     /// Opens the records below `folder`, creating their folder if necessary.
-    ///
-    /// # Errors
-    /// When it can't be created.
     pub fn open(folder: &Path) -> Result<Records, HostError> {
         let folder = folder.join("volumes");
         files::make_folder(&folder)?;
@@ -241,9 +226,6 @@ impl Records {
     }
 
     /// Writes a record, durably.
-    ///
-    /// # Errors
-    /// When the file system refuses.
     pub fn write(&self, record: &Record) -> Result<(), HostError> {
         let bytes = serde_json::to_vec_pretty(record).map_err(|error| {
             HostError::Unexpected(format!("a record can't be written: {error}"))
@@ -252,9 +234,6 @@ impl Records {
     }
 
     /// Removes a record, durably.
-    ///
-    /// # Errors
-    /// When the file system refuses.
     pub fn remove(&self, volume_id: &str) -> Result<(), HostError> {
         files::remove(&self.path(volume_id))
     }

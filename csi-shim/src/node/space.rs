@@ -1,42 +1,51 @@
 //! Names the full pool when a tool fails on a volume that is out of space, since the tool itself
-//! sees only I/O errors or a hang. Extends the message and never changes the refusal's code.
+//! sees only I/O errors or a hang. Extends the message and never changes the error's code.
 
 use std::time::Duration;
 
-use ballast_api::{Client, v1 as api};
+use ballast_api::v1 as api;
 use ballast_attach::cluster::Asking;
 use ballast_attach::host::HostError;
 use tokio::runtime::Handle;
 
-use crate::error::Refusal;
+use crate::error::CallError;
 
 /// Timeout for asking which pool is full: a tool that waited for space has used up the call's
 /// deadline.
 const SPACE_QUERY_TIME: Duration = Duration::from_secs(3);
 
-/// Adds the cluster's explanation to `refusal` if the volume is known to be out of space.
-pub fn explain(asking: &Asking, id: &str, refusal: Refusal) -> Refusal {
-    let is_of_a_tool = match &refusal {
-        Refusal::Host(it) => matches!(**it, HostError::Program { .. } | HostError::Slow { .. }),
+/// Adds the cluster's explanation to `error` if the volume is known to be out of space.
+pub fn explain(asking: &Asking, id: &str, error: CallError) -> CallError {
+    let is_of_a_tool = match &error {
+        CallError::Host(cause) => {
+            matches!(**cause, HostError::Program { .. } | HostError::Slow { .. })
+        }
         // Repeated calls get `DeviceHeld`: a killed tool holds the device while its writes wait.
-        Refusal::CheckFailed { .. } | Refusal::DeviceHeld { .. } => true,
+        CallError::CheckFailed { .. } | CallError::DeviceHeld { .. } => true,
         _ => false,
     };
     if !is_of_a_tool {
-        return refusal;
+        return error;
     }
     match Handle::current().block_on(ask(&asking.anew(SPACE_QUERY_TIME), id)) {
         Some(pools) => {
-            Refusal::SpaceLacks { volume: id.to_owned(), pools, seen: Box::new(refusal) }
+            CallError::SpaceLacks { volume: id.to_owned(), pools, seen: Box::new(error) }
         }
-        None => refusal,
+        None => error,
     }
 }
 
 async fn ask(asking: &Asking, id: &str) -> Option<String> {
     let (volume, replicas) = asking.volume(id).await.ok()?;
-    let status = |client: Client| async move { client.get_status(api::GetStatusRequest {}).await };
-    lack(&volume.name, &replicas, &asking.ask(status).await.ok()?.reasons)
+    lack(
+        &volume.name,
+        &replicas,
+        &asking
+            .ask(async |client| client.get_status(api::GetStatusRequest {}).await)
+            .await
+            .ok()?
+            .reasons,
+    )
 }
 
 /// Joins the status reasons that show that this volume is out of space, and in which pools.

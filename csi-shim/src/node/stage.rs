@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use super::record::{Record, Staging};
 use super::{Worker, content, fill, known_id, options, path, space};
 use crate::context::PublishContext;
-use crate::error::{Refusal, required};
+use crate::error::{CallError, required};
 use crate::modes::{self, Access, FILE_SYSTEMS};
 use crate::v1::{NodeStageVolumeRequest, NodeStageVolumeResponse};
 use crate::{parameters, replay};
@@ -25,7 +25,7 @@ impl Worker {
         &self,
         asking: &Asking,
         request: &NodeStageVolumeRequest,
-    ) -> Result<NodeStageVolumeResponse, Refusal> {
+    ) -> Result<NodeStageVolumeResponse, CallError> {
         let id = required("volume_id", &request.volume_id)?;
         let staging = path("staging_target_path", &request.staging_target_path)?;
         let wanted = modes::parse(request.volume_capability.as_ref())?;
@@ -41,7 +41,7 @@ impl Worker {
                 .cloned(),
         );
         if addresses.is_empty() {
-            return Err(Refusal::AddressMissing);
+            return Err(CallError::AddressMissing);
         }
         let (access, staging) = (&wanted.access, staging.as_path());
         let offered = Record::new(Staging {
@@ -61,7 +61,7 @@ impl Worker {
             None => offered,
         };
         match self.stage_as(asking, &offered) {
-            Err(Refusal::WritesNeeded { volume, why }) if offered.copy.is_none() => {
+            Err(CallError::WritesNeeded { volume, why }) if offered.copy.is_none() => {
                 let copy = make_copy(asking, volume, offered.epoch, why)?;
                 self.stage_as(asking, &offered.with_copy(copy))?;
             }
@@ -71,13 +71,13 @@ impl Worker {
     }
 
     /// Chooses the protocol, records the staging and carries it out. Undoes it after a final error.
-    fn stage_as(&self, asking: &Asking, offered: &Record) -> Result<(), Refusal> {
+    fn stage_as(&self, asking: &Asking, offered: &Record) -> Result<(), CallError> {
         let id = &offered.volume_id;
         let recorded = || Ok(self.records.read(id)?.as_ref().map(Record::plan));
         let chosen = self.attachers.choose(asking, &offered.plan(), recorded);
-        let chosen = chosen.map_err(Refusal::from).or_else(|refusal| {
-            self.undo_earlier(offered, &refusal)?;
-            Err(refusal)
+        let chosen = chosen.map_err(CallError::from).or_else(|error| {
+            self.undo_earlier(offered, &error)?;
+            Err(error)
         });
         let mut record = self.begin(offered.with_plan(chosen?))?;
         steps::reached(Step::RecordWritten);
@@ -85,36 +85,36 @@ impl Worker {
             true => self.revive(asking, &record, None).and_then(|()| self.resume_fill(&record)),
             false => self.bring(asking, &record),
         };
-        if let Err(Refusal::Host(why)) = &done
+        if let Err(CallError::Host(why)) = &done
             && let Some(plan) = self.attachers.fall_back(offered.plan(), why)
         {
             record = self.begin(offered.with_plan(plan))?;
             done = self.bring(asking, &record);
         }
-        if let Err(refusal) = done {
-            self.undo(&record, &refusal)?;
-            return Err(refusal);
+        if let Err(error) = done {
+            self.undo(&record, &error)?;
+            return Err(error);
         }
         Ok(())
     }
 
     /// Attaches and mounts.
-    pub(super) fn bring(&self, asking: &Asking, record: &Record) -> Result<(), Refusal> {
+    pub(super) fn bring(&self, asking: &Asking, record: &Record) -> Result<(), CallError> {
         // Fail fast on a missing volume. Attaching would keep retrying, in case the servers only
         // lag.
         let (id, _) = record.attached();
         Handle::current().block_on(asking.volume(id))?;
-        let with_space = |refusal| space::explain(asking, id, refusal);
-        if let Err(refusal) = self.refuse_held(record) {
+        let with_space = |error| space::explain(asking, id, error);
+        if let Err(error) = self.refuse_held(record) {
             // The mount of a killed driver goes on in the kernel while it replays a journal.
             let is_staged = !record.block && self.is_used(record)?;
-            return if is_staged { self.resume_fill(record) } else { Err(with_space(refusal)) };
+            return if is_staged { self.resume_fill(record) } else { Err(with_space(error)) };
         }
         let done = self.attach_and_mount(asking, record);
-        done.map_err(|refusal| with_space(explain(asking, record, refusal)))
+        done.map_err(|error| with_space(explain(asking, record, error)))
     }
 
-    fn attach_and_mount(&self, asking: &Asking, record: &Record) -> Result<(), Refusal> {
+    fn attach_and_mount(&self, asking: &Asking, record: &Record) -> Result<(), CallError> {
         let device = self.attacher(record).attach(&record.attachment())?;
         let _pin = self.attacher(record).pin(&record.attachment(), &device)?;
         steps::reached(Step::Attached);
@@ -126,11 +126,11 @@ impl Worker {
 
     /// Like [`Worker::undo`], for what an earlier call staged at the `wanted` path, under that
     /// lease or an older one.
-    fn undo_earlier(&self, wanted: &Record, refusal: &Refusal) -> Result<(), Refusal> {
+    fn undo_earlier(&self, wanted: &Record, error: &CallError) -> Result<(), CallError> {
         let is_same =
             |record: &Record| record.staging == wanted.staging && record.epoch <= wanted.epoch;
         match self.records.read(&wanted.volume_id)?.filter(is_same) {
-            Some(earlier) => self.undo(&earlier, refusal),
+            Some(earlier) => self.undo(&earlier, error),
             None => Ok(()),
         }
     }
@@ -140,8 +140,8 @@ impl Worker {
     ///
     /// # Errors
     /// When the rollback is incomplete; the call must then be repeated.
-    fn undo(&self, record: &Record, refusal: &Refusal) -> Result<(), Refusal> {
-        if !refusal.is_final() || self.is_published(record)?.is_some() {
+    fn undo(&self, record: &Record, error: &CallError) -> Result<(), CallError> {
+        if !error.is_final() || self.is_published(record)?.is_some() {
             return Ok(());
         }
         self.take_down(record)?;
@@ -151,7 +151,7 @@ impl Worker {
     /// Whether the volume is attached under this lease and mounted somewhere. If so, staging is
     /// done and must not be undone: a silent server may return before any timeout, while
     /// reattaching would give the volume's users I/O errors.
-    fn is_used(&self, record: &Record) -> Result<bool, Refusal> {
+    fn is_used(&self, record: &Record) -> Result<bool, CallError> {
         let State::Attached(device) = self.attacher(record).state(&record.attachment())? else {
             return Ok(false);
         };
@@ -164,20 +164,20 @@ impl Worker {
     }
 
     /// Whether the record's volume is mounted anywhere. A device without a mount has no users.
-    fn is_mounted(&self, record: &Record) -> Result<bool, Refusal> {
+    fn is_mounted(&self, record: &Record) -> Result<bool, CallError> {
         let staged = !record.block && mounts::at(&record.staging)?.is_some();
         Ok(staged || self.is_published(record)?.is_some())
     }
 
     /// Records the staging that is about to begin, after reconciling it with any existing record.
-    fn begin(&self, mut record: Record) -> Result<Record, Refusal> {
+    fn begin(&self, mut record: Record) -> Result<Record, CallError> {
         if let Some(before) = self.records.read(&record.volume_id)? {
             let differs = !before.same_use(&record);
             if differs && self.is_mounted(&before)? {
-                return Err(Refusal::StagedDiffers(record.volume_id));
+                return Err(CallError::StagedDiffers(record.volume_id));
             }
             if before.epoch > record.epoch {
-                return Err(Refusal::LeaseOld { volume: record.volume_id, epoch: record.epoch });
+                return Err(CallError::LeaseOld { volume: record.volume_id, epoch: record.epoch });
             }
             if differs {
                 let volume = &record.volume_id;
@@ -198,7 +198,7 @@ impl Worker {
         Ok(record)
     }
 
-    fn mount(&self, asking: &Asking, record: &Record, device: &Path) -> Result<(), Refusal> {
+    fn mount(&self, asking: &Asking, record: &Record, device: &Path) -> Result<(), CallError> {
         if let Some(mounted) = mounts::at(&record.staging)? {
             if mounted.device == mounts::device_numbers(device)? {
                 return Ok(());
@@ -223,7 +223,7 @@ impl Worker {
 
     /// Grows a file system that an interrupted call left mounted. Nobody asks to expand a volume
     /// that was restored at a larger size. One that a pod uses is left alone.
-    fn resume_fill(&self, record: &Record) -> Result<(), Refusal> {
+    fn resume_fill(&self, record: &Record) -> Result<(), CallError> {
         if record.block || self.is_published(record)?.is_some() {
             return Ok(());
         }
@@ -232,11 +232,10 @@ impl Worker {
         fill::fill(record, &device)
     }
 
-    /// The device of a staged volume.
-    pub(super) fn device(&self, record: &Record) -> Result<std::path::PathBuf, Refusal> {
+    pub(super) fn device(&self, record: &Record) -> Result<std::path::PathBuf, CallError> {
         match self.attacher(record).state(&record.attachment())? {
             State::Attached(device) => Ok(device),
-            State::None | State::Broken => Err(Refusal::NotStaged(record.volume_id.clone())),
+            State::None | State::Broken => Err(CallError::NotStaged(record.volume_id.clone())),
         }
     }
 }
@@ -247,35 +246,37 @@ fn make_copy(
     volume: String,
     epoch: u64,
     why: &'static str,
-) -> Result<replay::ReplayCopy, Refusal> {
+) -> Result<replay::ReplayCopy, CallError> {
     tracing::info!(volume, why, "mounting a private clone for reading");
     let made = Handle::current().block_on(replay::make(asking, &volume, epoch));
-    made.map_err(|seen| Refusal::CopyFailed { volume, why, seen: Box::new(seen) })
+    made.map_err(|seen| CallError::CopyFailed { volume, why, seen: Box::new(seen) })
 }
 
 /// Reports a lost lease or deleted volume as the cause of a failure on the host, where only I/O
 /// errors are seen.
-fn explain(asking: &Asking, record: &Record, refusal: Refusal) -> Refusal {
-    let is_unexplained = match &refusal {
-        Refusal::Host(it) => !matches!(**it, HostError::LeaseOver(_) | HostError::VolumeDeleted(_)),
-        other => matches!(other, Refusal::CheckFailed { .. }),
+fn explain(asking: &Asking, record: &Record, error: CallError) -> CallError {
+    let is_unexplained = match &error {
+        CallError::Host(cause) => {
+            !matches!(**cause, HostError::LeaseOver(_) | HostError::VolumeDeleted(_))
+        }
+        other => matches!(other, CallError::CheckFailed { .. }),
     };
     if !is_unexplained {
-        return refusal;
+        return error;
     }
     let (id, epoch) = record.attached();
     match Handle::current().block_on(asking.volume_now(id)) {
         Err(gone @ ClusterError::VolumeUnknown(_)) => gone.into(),
         Ok((volume, _)) if volume.leases.iter().all(|lease| lease.epoch != epoch) => {
-            let over = format!("lease {epoch} has ended meanwhile ({refusal})");
+            let over = format!("lease {epoch} has ended meanwhile ({error})");
             HostError::LeaseOver(over).into()
         }
-        _ => refusal,
+        _ => error,
     }
 }
 
 /// The file system type: from the capability, else from the StorageClass, else the default.
-fn file_system(access: &Access, request: &NodeStageVolumeRequest) -> Result<String, Refusal> {
+fn file_system(access: &Access, request: &NodeStageVolumeRequest) -> Result<String, CallError> {
     let Access::Mount { fs_type, .. } = access else { return Ok(String::new()) };
     let of_class = request.volume_context.get(parameters::FS_TYPE).map(String::as_str);
     let named = [fs_type.as_str(), of_class.unwrap_or_default(), FILE_SYSTEMS[0]];

@@ -9,7 +9,7 @@ use nix::sys::statvfs::{Statvfs, statvfs};
 
 use super::record::Record;
 use super::{Worker, health, known_id, place};
-use crate::error::{Refusal, required};
+use crate::error::{CallError, required};
 use crate::health::condition;
 use crate::size::to_wire;
 use crate::v1::volume_usage::Unit;
@@ -23,10 +23,10 @@ impl Worker {
     pub(super) fn stats(
         &self,
         request: &NodeGetVolumeStatsRequest,
-    ) -> Result<NodeGetVolumeStatsResponse, Refusal> {
+    ) -> Result<NodeGetVolumeStatsResponse, CallError> {
         let id = required("volume_id", &request.volume_id)?;
         let path = place("volume_path", &request.volume_path)?;
-        let missing = || Refusal::NotAt { volume: id.to_owned(), path: path.clone() };
+        let missing = || CallError::NotAt { volume: id.to_owned(), path: path.clone() };
         let record = self.records.read(known_id(id)?)?.ok_or_else(missing)?;
         let condition = condition(&health::of(self, &record)?);
         let is_there = match record.block {
@@ -47,7 +47,7 @@ impl Worker {
         Ok(NodeGetVolumeStatsResponse { usage, volume_condition: Some(condition) })
     }
 
-    fn usage_at(&self, record: &Record, path: PathBuf) -> Result<Vec<VolumeUsage>, Refusal> {
+    fn usage_at(&self, record: &Record, path: PathBuf) -> Result<Vec<VolumeUsage>, CallError> {
         if record.block {
             let is_device = std::fs::metadata(&path)
                 .is_ok_and(|metadata| metadata.file_type().is_block_device());

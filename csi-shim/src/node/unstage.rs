@@ -10,7 +10,7 @@ use ballast_attach::steps::{self, Step};
 
 use super::record::Record;
 use super::{Worker, known_id, path};
-use crate::error::{Refusal, required};
+use crate::error::{CallError, required};
 use crate::limits::{SILENCE, UNUSED_TIME};
 use crate::v1::{NodeUnstageVolumeRequest, NodeUnstageVolumeResponse};
 
@@ -23,7 +23,7 @@ impl Worker {
     pub(super) fn unstage(
         &self,
         request: &NodeUnstageVolumeRequest,
-    ) -> Result<NodeUnstageVolumeResponse, Refusal> {
+    ) -> Result<NodeUnstageVolumeResponse, CallError> {
         let id = required("volume_id", &request.volume_id)?;
         let staging = path("staging_target_path", &request.staging_target_path)?;
         let _held = self.hold(id)?;
@@ -50,17 +50,17 @@ impl Worker {
     }
 
     /// A volume that pods still see stays: the orchestrator unpublishes first.
-    pub(super) fn refuse_in_use(&self, record: &Record) -> Result<(), Refusal> {
+    pub(super) fn refuse_in_use(&self, record: &Record) -> Result<(), CallError> {
         match self.is_published(record)? {
             None => Ok(()),
             Some(target) => {
-                Err(Refusal::PublishedStill { volume: record.volume_id.clone(), target })
+                Err(CallError::PublishedStill { volume: record.volume_id.clone(), target })
             }
         }
     }
 
     /// Where a pod sees the volume, if one does.
-    pub(super) fn is_published(&self, record: &Record) -> Result<Option<PathBuf>, Refusal> {
+    pub(super) fn is_published(&self, record: &Record) -> Result<Option<PathBuf>, CallError> {
         for published in &record.published {
             if mounts::at(&published.target)?.is_some() {
                 return Ok(Some(published.target.clone()));
@@ -70,7 +70,7 @@ impl Worker {
     }
 
     /// Unmounts, waits until the kernel has let go of the device, and detaches it.
-    pub(super) fn take_down(&self, record: &Record) -> Result<(), Refusal> {
+    pub(super) fn take_down(&self, record: &Record) -> Result<(), CallError> {
         self.let_go(record)?;
         if !record.block {
             steps::reached(Step::Unmounted);
@@ -83,7 +83,7 @@ impl Worker {
     /// Unmounts and waits for write-back, over as many calls as needed, while requests complete or
     /// a server answers. Otherwise waiting is pointless, so it fails the requests: data that never
     /// reached a server is lost, as in a host crash.
-    pub(super) fn let_go(&self, record: &Record) -> Result<(), Refusal> {
+    pub(super) fn let_go(&self, record: &Record) -> Result<(), CallError> {
         let attachment = record.attachment();
         let devices = || self.attacher(record).devices(&attachment);
         let unmount = || {
@@ -131,7 +131,7 @@ impl Worker {
 
     /// Refuses a held device. Only the staging mount may hold it: running fsck or mounting again
     /// while another mount is live or still writing back would corrupt the file system.
-    pub(super) fn refuse_held(&self, record: &Record) -> Result<(), Refusal> {
+    pub(super) fn refuse_held(&self, record: &Record) -> Result<(), CallError> {
         let attachment = record.attachment();
         let before = mounts::at(&record.staging)?;
         // Whoever mounts it at the staging path meanwhile will not let go, so the wait ends.
@@ -148,16 +148,16 @@ impl Worker {
         }
     }
 
-    pub(super) fn held(&self, record: &Record) -> Refusal {
+    pub(super) fn held(&self, record: &Record) -> CallError {
         let devices = self.attacher(record).devices(&record.attachment()).unwrap_or_default();
         let holders: Vec<String> =
             devices.iter().flat_map(|device| release::holders(device)).collect();
         if !holders.is_empty() {
             let (volume, holders) = (record.volume_id.clone(), holders.join(", "));
-            return Refusal::DeviceStacked { volume, holders };
+            return CallError::DeviceStacked { volume, holders };
         }
         let names: Vec<String> =
             devices.iter().map(|device| device.display().to_string()).collect();
-        Refusal::DeviceHeld { volume: record.volume_id.clone(), devices: names.join(", ") }
+        CallError::DeviceHeld { volume: record.volume_id.clone(), devices: names.join(", ") }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use ballast_csi_shim::kubernetes::Kubernetes;
+use ballast_kubernetes::Kubernetes;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
@@ -17,11 +17,16 @@ fn reply(path: &str) -> (u16, Value) {
         let rows: Vec<Value> = names.iter().map(|name| json!({"cells": [name]})).collect();
         (200, json!({"rows": rows}))
     };
-    match path.rsplit(['/', '=']).next().expect("a last part") {
+    match path
+        .trim_end_matches("&includeObject=None")
+        .rsplit(['/', '='])
+        .next()
+        .expect("a last part")
+    {
         claim if path.contains("claims/") => (200, json!({"spec": {"storageClassName": claim}})),
-        "zone%20in%20%28some%29" => rows(&["node-2", "node-3", "worker"]),
-        "zone%20in%20%28all%29" => rows(&ALL),
-        "zone%20in%20%28workers%29" => rows(&["worker"]),
+        "zone+in+%28some%29" => rows(&["node-2", "node-3", "worker"]),
+        "zone+in+%28all%29" => rows(&ALL),
+        "zone+in+%28workers%29" => rows(&["worker"]),
         "plain" => (200, json!({})),
         "forbidden" => (403, json!({})),
         "expired" => (401, json!({})),
@@ -40,7 +45,7 @@ async fn on_kubernetes() -> (Fake, ControllerService) {
         while let Ok((stream, _)) = listener.accept().await {
             let (mut stream, mut head) = (BufReader::new(stream), String::new());
             while stream.read_line(&mut head).await.unwrap() > 2 {}
-            assert!(head.contains("Authorization: Bearer example\r\n"), "{head}");
+            assert!(head.contains("authorization: Bearer example\r\n"), "{head}");
             let (status, body) = reply(head.split(' ').nth(1).unwrap());
             stream
                 .write_all(format!("HTTP/1.0 {status} -\r\n\r\n{body}").as_bytes())

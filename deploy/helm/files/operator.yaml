@@ -14,7 +14,7 @@ rules:
   # The storage nodes' addresses, labels and taints.
   - apiGroups: [""]
     resources: [nodes]
-    verbs: [list]
+    verbs: [list, watch]
   # No cluster is created while volumes of an earlier one exist.
   - apiGroups: [""]
     resources: [persistentvolumes]
@@ -37,6 +37,11 @@ rules:
   - apiGroups: [""]
     resources: [configmaps]
     verbs: [get, create]
+  # A change of the chart's values starts a round.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [ballast]
+    verbs: [list, watch]
   # Its own has the cluster's id and the nodes' files.
   - apiGroups: [""]
     resources: [configmaps]
@@ -54,7 +59,7 @@ rules:
   # One guard for each storage node.
   - apiGroups: [apps]
     resources: [deployments]
-    verbs: [list, create, update, delete]
+    verbs: [list, watch, create, update, delete]
   # The guards belong to their budget, and end with it.
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]

@@ -8,7 +8,7 @@ rules:
   # The pods' requests.
   - apiGroups: [certificates.k8s.io]
     resources: [certificatesigningrequests]
-    verbs: [list]
+    verbs: [list, watch]
   # Its answers.
   - apiGroups: [certificates.k8s.io]
     resources: [certificatesigningrequests/approval, certificatesigningrequests/status]

@@ -3,8 +3,6 @@
 //! An unknown parameter is refused by name, so that a typo can't silently create a volume with
 //! unintended properties.
 
-mod unknown;
-
 use std::collections::BTreeMap;
 
 use ballast_attach::names::is_label;
@@ -13,11 +11,10 @@ use ballast_block::attributes::{Attribute, AttributeChanges, parse_disks};
 use ballast_block::key::{DEFAULT_KEY, is_key_name};
 use ballast_block::limits::VOLUME_BYTES_MIN;
 
-use crate::error::Refusal;
+use crate::error::CallError;
 use crate::limits::XFS_BYTES_MIN;
 use crate::modes::{self, Access, Use};
 
-/// Replicas of a volume unless told otherwise.
 pub const DEFAULT_REPLICAS: u32 = 3;
 
 /// The key in a volume's context that carries the class's file system to the node.
@@ -34,10 +31,8 @@ const ENCRYPTION_KEY: &str = "encryptionKey";
 const SCHEDULES: &str = "schedules";
 const REPOSITORY: &str = "repository";
 
-/// The key of the claim's name.
 pub const CLAIM_NAME: &str = "csi.storage.k8s.io/pvc/name";
 
-/// The key of the claim's namespace.
 pub const CLAIM_NAMESPACE: &str = "csi.storage.k8s.io/pvc/namespace";
 
 /// Claim metadata that the external-provisioner can be configured to add.
@@ -58,7 +53,6 @@ const ABOUT_THE_GROUP: [&str; 4] = [
     "csi.storage.k8s.io/volumegroupsnapshotcontent/name",
 ];
 
-/// Where the first replica goes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Placement {
     /// Wherever there is space.
@@ -68,12 +62,10 @@ pub enum Placement {
     Local,
 }
 
-/// Checked parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parameters {
     /// 1, 3 or 5.
     pub replicas: u32,
-    /// Where the first replica goes.
     pub placement: Placement,
     /// The class of disks for all replicas; `None` = any.
     pub disks: Option<DiskClass>,
@@ -103,7 +95,6 @@ fn mutable_names() -> Vec<&'static str> {
     [REPLICAS, DISKS].into_iter().chain(limits.map(Attribute::name)).collect()
 }
 
-/// The names that a StorageClass may have.
 fn all_names() -> Vec<&'static str> {
     let fixed =
         [PLACEMENT, ENCRYPTED, ENCRYPTION_KEY, FS_TYPE, Attribute::KeepDeleted.name(), SCHEDULES];
@@ -114,8 +105,8 @@ fn own_names(given: &BTreeMap<String, String>) -> impl Iterator<Item = &str> {
     given.keys().map(String::as_str).filter(|name| !ABOUT_THE_CLAIM.contains(name))
 }
 
-fn invalid<T>(name: &'static str, value: &str, allowed: &'static str) -> Result<T, Refusal> {
-    Err(Refusal::ParameterInvalid { name, value: value.to_owned(), allowed })
+fn invalid<T>(name: &'static str, value: &str, allowed: &'static str) -> Result<T, CallError> {
+    Err(CallError::ParameterInvalid { name, value: value.to_owned(), allowed })
 }
 
 impl Mutable {
@@ -123,12 +114,12 @@ impl Mutable {
     ///
     /// # Errors
     /// INVALID_ARGUMENT, with the names of all unknown parameters, or of one with a bad value.
-    pub fn parse(given: &BTreeMap<String, String>) -> Result<Mutable, Refusal> {
-        unknown::refuse(own_names(given), &mutable_names())?;
+    pub fn parse(given: &BTreeMap<String, String>) -> Result<Mutable, CallError> {
+        reject_unknown(own_names(given), &mutable_names())?;
         Mutable::among(given)
     }
 
-    fn among(given: &BTreeMap<String, String>) -> Result<Mutable, Refusal> {
+    fn among(given: &BTreeMap<String, String>) -> Result<Mutable, CallError> {
         let replicas = match given.get(REPLICAS).map(String::as_str) {
             None => None,
             Some(count @ ("1" | "3" | "5")) => count.parse().ok(),
@@ -145,7 +136,7 @@ impl Mutable {
     }
 }
 
-fn fs_type_of(given: &BTreeMap<String, String>) -> Result<String, Refusal> {
+fn fs_type_of(given: &BTreeMap<String, String>) -> Result<String, CallError> {
     let mut chosen = "";
     for value in [KUBERNETES_FS_TYPE, FS_TYPE].into_iter().filter_map(|name| given.get(name)) {
         if modes::check_fs_type(value).is_err() {
@@ -160,7 +151,7 @@ fn fs_type_of(given: &BTreeMap<String, String>) -> Result<String, Refusal> {
 }
 
 /// A class that names a key wants encryption, also without saying so.
-fn key_of(given: &BTreeMap<String, String>) -> Result<Option<String>, Refusal> {
+fn key_of(given: &BTreeMap<String, String>) -> Result<Option<String>, CallError> {
     let [encrypted, key] =
         [ENCRYPTED, ENCRYPTION_KEY].map(|name| given.get(name).map(String::as_str));
     match (encrypted, key) {
@@ -176,11 +167,8 @@ fn key_of(given: &BTreeMap<String, String>) -> Result<Option<String>, Refusal> {
 
 impl Parameters {
     /// Checks what a StorageClass says.
-    ///
-    /// # Errors
-    /// As [`Mutable::parse`].
-    pub fn parse(given: &BTreeMap<String, String>) -> Result<Parameters, Refusal> {
-        unknown::refuse(own_names(given).filter(|&name| name != KUBERNETES_FS_TYPE), &all_names())?;
+    pub fn parse(given: &BTreeMap<String, String>) -> Result<Parameters, CallError> {
+        reject_unknown(own_names(given).filter(|&name| name != KUBERNETES_FS_TYPE), &all_names())?;
         let placement = match given.get(PLACEMENT).map(String::as_str) {
             None | Some("spread") => Placement::Spread,
             Some("local") => Placement::Local,
@@ -221,7 +209,6 @@ impl Parameters {
         if wants_xfs { XFS_BYTES_MIN } else { VOLUME_BYTES_MIN }
     }
 
-    /// The parameters that the node service needs.
     pub fn volume_context(&self) -> BTreeMap<String, String> {
         let said = !self.fs_type.is_empty();
         said.then(|| (FS_TYPE.to_owned(), self.fs_type.clone())).into_iter().collect()
@@ -229,13 +216,10 @@ impl Parameters {
 }
 
 /// Checks what a VolumeSnapshotClass says, and returns the repository if it makes backups.
-///
-/// # Errors
-/// INVALID_ARGUMENT, with the name of the first other parameter that is not the sidecar's metadata.
-pub fn repository_of(given: &BTreeMap<String, String>) -> Result<Option<String>, Refusal> {
+pub fn repository_of(given: &BTreeMap<String, String>) -> Result<Option<String>, CallError> {
     let is_known = |name: &str| name == REPOSITORY || ABOUT_THE_SNAPSHOT.contains(&name);
     if let Some(name) = given.keys().find(|name| !is_known(name)) {
-        return Err(Refusal::SnapshotParameterUnknown(name.clone()));
+        return Err(CallError::SnapshotParameterUnknown(name.clone()));
     }
     match given.get(REPOSITORY) {
         Some(name) if !is_label(name) => invalid(REPOSITORY, name, "its name in backup.toml"),
@@ -244,14 +228,104 @@ pub fn repository_of(given: &BTreeMap<String, String>) -> Result<Option<String>,
 }
 
 /// Checks what a VolumeGroupSnapshotClass says.
-///
-/// # Errors
-/// INVALID_ARGUMENT, with the name of the first parameter that is not the sidecar's metadata.
-pub fn check_for_group(given: &BTreeMap<String, String>) -> Result<(), Refusal> {
+pub fn check_for_group(given: &BTreeMap<String, String>) -> Result<(), CallError> {
     match given.keys().find(|name| !ABOUT_THE_GROUP.contains(&name.as_str())) {
         None => Ok(()),
-        Some(name) => Err(Refusal::GroupParameterUnknown(name.clone())),
+        Some(name) => Err(CallError::GroupParameterUnknown(name.clone())),
     }
+}
+
+/// Ours, how to use it, and what the drivers of AWS, Google, Azure and of other storage call it.
+const COUNTERPARTS: [(&str, &str, &[&str]); 10] = [
+    (
+        "disks",
+        " (nvme, ssd or hdd)",
+        &["type", "volumeType", "skuName", "storageAccountType", "diskSelector"],
+    ),
+    ("iops", "", &["provisioned-iops-on-create", "DiskIOPSReadWrite"]),
+    ("iopsPerGiB", "", &["iopsPerGB"]),
+    ("throughput", " (MiB/s)", &["provisioned-throughput-on-create", "DiskMBpsReadWrite"]),
+    ("burst", " (1 to 10 times the limit)", &["enableBursting"]),
+    (
+        "replicas",
+        " (1, 3 or 5)",
+        &["replica", "replication-type", "numberOfReplicas", "repl", "placementCount"],
+    ),
+    ("placement", " (spread or local)", &["dataLocality"]),
+    ("encrypted", "", &["diskEncryptionType", "enable-confidential-storage"]),
+    ("encryptionKey", "", &["kmsKeyId", "disk-encryption-kms-key", "diskEncryptionSetID"]),
+    ("fsType", "", &["csi.storage.k8s.io/fstype"]),
+];
+
+/// What has its counterpart elsewhere or needs none, by how the name begins.
+const OTHERWISE: [(&str, &[&str]); 5] = [
+    ("use the StorageClass's allowedTopologies", &["zone", "location", "availability"]),
+    ("label the claim instead", &["tag", "labels", "resource-tags"]),
+    ("use ReadWriteMany with volumeMode Block", &["maxShares", "multiAttach"]),
+    ("remove it, a limit that is too low is always raised", &["allowAutoIOPS"]),
+    ("remove it, every write is on the disks when it is answered", &["cachingMode"]),
+];
+
+/// How many unknown parameters one error names. It travels in a header, which clients bound at
+/// 8 KiB or more.
+const UNKNOWN_PARAMETERS_MAX: usize = 24;
+
+/// How many characters of each name it shows, for the same reason.
+const UNKNOWN_NAME_CHARS_MAX: usize = 64;
+
+/// Drivers differ in case and in dashes.
+fn plain(name: &str) -> String {
+    name.chars()
+        .filter(|character| !matches!(character, '-' | '_' | ' '))
+        .map(|character| character.to_ascii_lowercase())
+        .collect()
+}
+
+fn remedy(name: &str, known: &[&str]) -> Option<String> {
+    let name = plain(name);
+    let is_same = |other: &&str| plain(other) == name;
+    let misspelt = all_names().into_iter().find(is_same).map(|ours| (ours, ""));
+    let foreign = COUNTERPARTS
+        .iter()
+        .find(|counterpart| counterpart.2.iter().any(is_same))
+        .map(|counterpart| (counterpart.0, counterpart.1));
+    match misspelt.or(foreign) {
+        Some((ours, how)) if known.contains(&ours) => Some(format!("use {ours}{how}")),
+        Some((ours, _)) => Some(format!("only a StorageClass can set {ours}")),
+        None => {
+            let begins = |start: &&str| name.starts_with(&plain(start));
+            OTHERWISE
+                .iter()
+                .find(|advice| advice.1.iter().any(begins))
+                .map(|advice| advice.0.to_owned())
+        }
+    }
+}
+
+/// Names all unknown parameters at once, each with what to use instead. Kubernetes lets nobody edit
+/// a class, so each further error would cost a new class.
+fn reject_unknown<'a>(
+    names: impl Iterator<Item = &'a str>,
+    known: &[&str],
+) -> Result<(), CallError> {
+    let mut unknown = names.filter(|name| !known.contains(name));
+    let mut parts = Vec::new();
+    for name in unknown.by_ref().take(UNKNOWN_PARAMETERS_MAX) {
+        let shown = String::from_iter(name.escape_default().take(UNKNOWN_NAME_CHARS_MAX));
+        let remedy = remedy(name, known).unwrap_or_else(|| "remove it".to_owned());
+        parts.push(match parts.is_empty() {
+            true => format!("parameter \"{shown}\" is unknown: {remedy}"),
+            false => format!("so is \"{shown}\": {remedy}"),
+        });
+    }
+    if parts.is_empty() {
+        return Ok(());
+    }
+    if let more @ 1.. = unknown.count() {
+        parts.push(format!("so are {more} more"));
+    }
+    parts.push(format!("the parameters are {}", known.join(", ")));
+    Err(CallError::ParametersUnknown(parts))
 }
 
 #[cfg(test)]
@@ -260,7 +334,7 @@ mod tests {
 
     fn parse(given: &[(&str, &str)]) -> Result<Parameters, String> {
         let given = given.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-        Parameters::parse(&given).map_err(|refusal| refusal.to_string())
+        Parameters::parse(&given).map_err(|error| error.to_string())
     }
 
     #[test]
