@@ -6,16 +6,12 @@ use ballast_env::network::Address;
 use serde::Deserialize;
 use thiserror::Error;
 
-/// Why an address can't be parsed.
 #[derive(Debug, Error)]
 pub enum AddressError {
-    /// Where only TCP will do.
     #[error("{0:?} is not an address: write HOST:PORT, IP:PORT or [IPv6]:PORT, without spaces")]
     Tcp(String),
-    /// Where a Unix socket will do, too.
     #[error("{0:?} is not an address: write HOST:PORT, IP:PORT, [IPv6]:PORT or unix:PATH")]
     Any(String),
-    /// `unix:` alone.
     #[error("unix: needs a path after it")]
     NoPath,
 }

@@ -28,9 +28,8 @@ use crate::joining::{self, disks};
 use crate::logging::say;
 use crate::settings::Settings;
 use crate::shell::quoted;
-use crate::{format, process, wipe};
+use crate::{pool, process};
 
-/// The result of one check.
 enum Found {
     Good(String),
     /// Nothing that keeps the node from starting.
@@ -99,8 +98,8 @@ pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
             },
         };
         report.add(config.pool.display(), found);
-        let is_new = !joins && matches!(wipe::look(&config.pool), Ok(Holds::Nothing));
-        if is_new && let Err(error) = format::check_is_durable(&settings, &config.pool) {
+        let is_new = !joins && matches!(pool::look(&config.pool), Ok(Holds::Nothing));
+        if is_new && let Err(error) = pool::check_is_durable(&settings, &config.pool) {
             report.add(config.pool.display(), Found::Bad(error.to_string()));
         } else if let Some(warning) = Medium::of(&config.pool).warning() {
             report.add(config.pool.display(), Found::Note(warning.to_owned()));
@@ -137,13 +136,13 @@ fn pool(config: &NodeConfig, shard: ShardId, file: &Path, runs: &mut bool) -> Fo
         let missing = DaemonError::PoolMissing(config.pool.clone()).to_string();
         return Found::Bad(missing.replacen("FILE", &format!("{}{only}", quoted(file)), 1));
     }
-    let holds = match wipe::look(&config.pool) {
+    let holds = match pool::look(&config.pool) {
         Ok(holds) => holds,
         Err(error) => return Found::Bad(error.to_string()),
     };
-    let what = wipe::describe(&holds);
+    let what = pool::describe(&holds);
     match holds {
-        Holds::Nothing if wipe::foreign(&config.pool).is_none() => Found::Note(format!(
+        Holds::Nothing if pool::foreign(&config.pool).is_none() => Found::Note(format!(
             "blank: `ballastd format --config {}{only}` makes it a pool; of a node that had one before, `ballastctl pool \
              replace` on another node says how",
             quoted(file)
@@ -173,7 +172,7 @@ fn pool(config: &NodeConfig, shard: ShardId, file: &Path, runs: &mut bool) -> Fo
         Holds::Remains => Found::Bad(what),
         Holds::Foreign | Holds::Nothing => Found::Bad(format!(
             "{what}: is it the right disk? `ballastd format --overwrite-foreign` destroys what is there",
-            what = wipe::foreign(&config.pool).unwrap_or(what)
+            what = pool::foreign(&config.pool).unwrap_or(what)
         )),
     }
 }

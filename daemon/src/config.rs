@@ -10,12 +10,10 @@ use serde::Deserialize;
 use thiserror::Error;
 
 use crate::address::{ListenAddress, TcpAddress};
-use crate::config_hints::{advised, hint};
 use crate::keys::KeysTable;
 use crate::limits::CONFIG_BYTES_MAX;
 use crate::size::Size;
 
-/// The file as it is written.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConfigFile {
@@ -26,7 +24,6 @@ pub struct ConfigFile {
     pub node: Option<u32>,
     /// The pool, where the node has one: a disk, partition or file.
     pub pool: Option<PathBuf>,
-    /// The pools, if the node has several.
     pub pools: Option<Vec<PathBuf>>,
     /// All nodes of the cluster, unless the file has `join`.
     #[serde(default)]
@@ -40,14 +37,12 @@ pub struct ConfigFile {
     /// With `join`: the pools, and how to make them.
     #[serde(default)]
     pub disks: Vec<DiskEntry>,
-    /// This node's labels.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
     /// The highest feature level that the cluster may rise to.
     pub level_max: Option<u32>,
     /// The class of this node's disks, in place of what Linux says.
     pub disk_class: Option<String>,
-    /// The node's certificate.
     pub tls: Option<TlsTable>,
     /// The node is meant to have no certificate.
     #[serde(default)]
@@ -55,25 +50,19 @@ pub struct ConfigFile {
     /// Pools may be formatted in memory, where they do not outlast the machine's next start.
     #[serde(default)]
     pub volatile: bool,
-    /// The keys of encrypted volumes.
     #[serde(default)]
     pub keys: KeysTable,
-    /// Where to listen.
     #[serde(default)]
     pub listen: Listen,
-    /// Logging.
     #[serde(default)]
     pub log: Log,
-    /// Raft timing.
     #[serde(default)]
     pub raft: RaftTimes,
-    /// How volumes behave.
     #[serde(default)]
     pub volumes: Volumes,
     /// When replicas move unasked, and how fast.
     #[serde(default)]
     pub moves: Moves,
-    /// The process's own memory.
     #[serde(default)]
     pub memory: Memory,
 }
@@ -83,10 +72,6 @@ pub mod cluster_id {
     use ballast_block::ClusterId;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    /// Parses a UUID.
-    ///
-    /// # Errors
-    /// When the text is not a UUID.
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ClusterId, D::Error> {
         let text = String::deserialize(deserializer)?;
         let parsed = uuid::Uuid::try_parse(&text);
@@ -95,28 +80,21 @@ pub mod cluster_id {
         })
     }
 
-    /// As a UUID.
-    ///
-    /// # Errors
-    /// The serializer's.
     pub fn serialize<S: Serializer>(id: &ClusterId, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(id)
     }
 }
 
-/// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeEntry {
     /// Its number, from 1.
     pub id: u32,
-    /// Its name.
     pub name: String,
     /// Where the others reach it.
     pub peer: TcpAddress,
 }
 
-/// The place of a pool.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DiskEntry {
@@ -136,11 +114,9 @@ pub struct DiskEntry {
     pub class: Option<String>,
 }
 
-/// The node's certificate, and who needs one.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TlsTable {
-    /// The folder of its files.
     pub dir: PathBuf,
     /// Whether plain text is refused, whatever the cluster's rules allow.
     pub require: bool,
@@ -154,9 +130,9 @@ pub struct TlsTable {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum HostsNeed {
-    /// It has TLS.
+    /// The connection has TLS.
     Encrypted,
-    /// That, or it is NVMe with DH-HMAC-CHAP.
+    /// The connection has TLS, or is NVMe with DH-HMAC-CHAP.
     Authenticated,
 }
 
@@ -167,32 +143,24 @@ impl Default for TlsTable {
     }
 }
 
-/// Where to listen.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Listen {
     /// For peers, if different from the address they connect to.
     pub peer: Option<TcpAddress>,
-    /// For NBD clients.
     #[serde(default)]
     pub nbd: Vec<ListenAddress>,
-    /// For NVMe/TCP hosts.
     pub nvme: Option<TcpAddress>,
-    /// For administration.
     pub grpc: Option<TcpAddress>,
     /// For administration by root: a Unix socket, or none if it is empty.
     pub local: Option<PathBuf>,
-    /// For metrics and health.
     pub metrics: Option<TcpAddress>,
 }
 
-/// Logging, to standard error.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Log {
-    /// How lines look.
     pub format: LogFormat,
-    /// What is logged.
     pub level: String,
 }
 
@@ -202,19 +170,15 @@ impl Default for Log {
     }
 }
 
-/// How log lines look.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
     #[serde(alias = "TEXT")]
     Text,
-    /// One JSON object per line.
     #[serde(alias = "JSON")]
     Json,
 }
 
-/// Raft timing, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RaftTimes {
@@ -240,15 +204,12 @@ pub struct Moves {
     pub least_rate: Option<Size>,
 }
 
-/// How volumes behave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Volumes {
     /// Whether a volume's leader moves to the node that serves its writer.
     pub leader_follows_writer: bool,
-    /// Whether an export needs a lease.
     pub leases: Leases,
-    /// How a leader confirms its leadership for reads.
     pub reads: ReadPolicy,
     /// Log kept per volume for followers that lag.
     pub retention: Option<Size>,
@@ -261,11 +222,9 @@ pub struct Volumes {
     pub overcommit_percent: Option<u64>,
 }
 
-/// Whether an export needs a lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Leases {
-    /// Always.
     #[default]
     Required,
     /// Any client may use a volume that has no lease. For development.
@@ -300,11 +259,10 @@ impl Default for Volumes {
     }
 }
 
-/// The process's own memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Memory {
-    /// Whether it is kept from being paged out.
+    /// Whether the process is kept from being paged out.
     pub lock: bool,
     /// Total memory for client requests; defaults to `limits::REQUEST_MEMORY_BYTES`.
     pub requests: Option<Size>,
@@ -318,42 +276,28 @@ impl Default for Memory {
     }
 }
 
-/// The configuration can't be used.
 #[derive(Debug, Error)]
 pub enum ConfigError {
-    /// The file can't be read.
     #[error("can't read configuration {}: {problem}", path.display())]
-    Unreadable {
-        /// The file.
-        path: PathBuf,
-        /// The system's error.
-        problem: std::io::Error,
-    },
-    /// The file is far too large to be a configuration.
+    Unreadable { path: PathBuf, problem: std::io::Error },
     #[error("configuration {} is larger than {}: is it the right file?", .0.display(), Size(CONFIG_BYTES_MAX))]
     TooLarge(PathBuf),
-    /// The file is not UTF-8.
     #[error("configuration {} is not UTF-8 in line {line}: save it as UTF-8", path.display())]
     Encoding {
-        /// The file.
         path: PathBuf,
         /// The line of the first invalid byte.
         line: usize,
     },
-    /// It is not TOML, or not what is expected: names line and key.
     #[error("configuration {} is not valid: {}", path.display(), advised(problem, *hint))]
     Malformed {
-        /// The file.
         path: PathBuf,
         /// Line, key and what was expected.
         problem: Box<toml::de::Error>,
         /// What to write instead, for mistakes that are common.
         hint: Option<&'static str>,
     },
-    /// A setting has an invalid value.
     #[error("configuration: {setting} {problem}")]
     Setting {
-        /// The key.
         setting: &'static str,
         /// What is wrong, and what would be right.
         problem: String,
@@ -361,10 +305,6 @@ pub enum ConfigError {
 }
 
 impl ConfigFile {
-    /// Reads a file.
-    ///
-    /// # Errors
-    /// [`ConfigError`]: unreadable, or malformed.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let mut bytes = Vec::new();
         // A device or a pipe does not tell its size.
@@ -384,6 +324,71 @@ impl ConfigFile {
             problem: Box::new(problem),
         })
     }
+}
+
+/// Characters of a line that a message repeats.
+const SHOWN_CHARS: usize = 300;
+
+/// The keys that belong to no table.
+const TOP_KEYS: [&str; 11] = [
+    "cluster",
+    "join",
+    "name",
+    "address",
+    "node",
+    "pool",
+    "pools",
+    "level_max",
+    "disk_class",
+    "insecure",
+    "volatile",
+];
+
+/// The parser's message, with the hint in the place of its own advice.
+fn advised(error: &toml::de::Error, hint: Option<&str>) -> String {
+    let whole = error.to_string().replace(error.message(), hint.unwrap_or(error.message()));
+    whole.lines().flat_map(|line| line.chars().take(SHOWN_CHARS).chain(['\n'])).collect()
+}
+
+/// The remedy for the line that `error` points at, if that has a common mistake for which the
+/// parser's message would mislead.
+fn hint(text: &str, error: &toml::de::Error) -> Option<&'static str> {
+    let start = text.get(..error.span()?.start)?.rfind('\n').map_or(0, |at| at + 1);
+    let line = text[start..].split(['\n', '#']).next()?;
+    let (key, value) = line.split_once('=')?;
+    let value = value.trim().to_lowercase();
+    let switches = ["yes", "no", "on", "off", "true", "false"];
+    let is_about_value = error.span()?.start > start + key.len();
+    Some(match key.trim() {
+        _ if line.contains('\u{a0}') => "this line has a no-break space: use plain spaces",
+        key if TOP_KEYS.contains(&key) && error.message().starts_with("unknown field") => {
+            "this key belongs to no table: put it above the first line in [brackets]"
+        }
+        _ if !is_about_value => return None,
+        _ if value.contains(['“', '”', '„', '‘', '’']) => "use straight quotes: \"...\"",
+        "lock" | "require" | "insecure" | "volatile" | "leader_follows_writer"
+            if switches.contains(&value.trim_matches('"')) =>
+        {
+            "write true or false, without quotes"
+        }
+        "nvme" if !value.starts_with('"') => "write one address in quotes: \"HOST:4420\"",
+        "nbd" | "plain_hosts" | "pools" | "join" if !value.starts_with('[') => {
+            "write a list, also of one: [\"...\"]"
+        }
+        "node" => "write this node's id in [[nodes]], a number without quotes",
+        "id" | "level_max" => "write a whole number, without quotes",
+        key if key.ends_with("_days") => "write a whole number of days, without quotes or unit",
+        key if key.ends_with("_seconds") => {
+            "write a whole number of seconds, without quotes or unit"
+        }
+        key if key.ends_with("_ms") => {
+            "write a whole number of milliseconds, without quotes or unit"
+        }
+        key if key.ends_with("_percent") => {
+            "write a whole number of percent, without quotes or sign"
+        }
+        _ => return None,
+    })
 }
 
 #[cfg(test)]
@@ -551,5 +556,30 @@ mod tests {
         let none = toml::from_str(example.split_once("\n[[nodes]]").unwrap().0).unwrap();
         let error = crate::settings::Settings::check(none).map(drop).unwrap_err().to_string();
         assert!(error.contains("join is missing"), "{error}");
+    }
+
+    #[test]
+    fn common_mistakes_get_their_remedy() {
+        let of = |text: &str| hint(text, &toml::from_str::<ConfigFile>(text).unwrap_err());
+        for (text, remedy) in [
+            ("[memory]\nlock = yes # always", "true or false"),
+            ("[memory]\r\nlock = \"True\"\r\n", "true or false"),
+            ("node\u{a0}= 1", "no-break"),
+            ("pool = “/dev/sdb”", "straight"),
+            ("[listen]\nnbd = \"10.0.0.1:10809\"", "list"),
+            ("[listen]\nnvme = 4420", "HOST:4420"),
+            ("node = \"alpha\"", "[[nodes]]"),
+            ("[volumes]\nscrub_days = \"28d\"", "number of days"),
+            ("[volumes]\nno_space_seconds = 1.5", "number of seconds"),
+            ("[raft]\nheartbeat_ms = 150ms", "number of milliseconds"),
+            ("[volumes]\novercommit_percent = \"150%\"", "number of percent"),
+            ("[[nodes]]\nid = 1\nlevel_max = 1", "above the first"),
+            ("[listen]\nnode = 1", "above the first"),
+        ] {
+            assert!(of(text).is_some_and(|hint| hint.contains(remedy)), "{text}");
+        }
+        for other in ["[listen]\nnose = 1", "node = 1", "node = 1\nnode = 2"] {
+            assert_eq!(of(other), None, "{other}");
+        }
     }
 }

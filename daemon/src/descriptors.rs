@@ -28,11 +28,8 @@ const ADMIN_CONNECTIONS_MAX: usize = 512;
 /// The most connections of each kind. Those of hosts count per shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shares {
-    /// For administration.
     pub admin: usize,
-    /// NBD clients.
     pub nbd: usize,
-    /// NVMe queues.
     pub nvme: usize,
 }
 

@@ -38,8 +38,7 @@ impl Medium {
         {
             return Self::of_device(device.rdev());
         }
-        let folder = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        let existing = if found.is_ok() { path } else { folder.unwrap_or(Path::new(".")) };
+        let existing = if found.is_ok() { path } else { folder_of(path) };
         // What can't be looked at is refused elsewhere, with its reason.
         statfs(existing)
             .map_or(Self::Disk, |stats| Self::of_file_system(stats.filesystem_type().0 as u32))
@@ -82,6 +81,10 @@ impl Medium {
             ),
         }
     }
+}
+
+pub fn folder_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// The size of a file or device, in bytes; 0 if it can't be opened.

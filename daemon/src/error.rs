@@ -15,13 +15,10 @@ use crate::config::ConfigError;
 /// Why `ballastd` ends before its work is done.
 #[derive(Debug, Error)]
 pub enum DaemonError {
-    /// The command line is invalid.
     #[error("{0}")]
     Usage(String),
-    /// The configuration file is wrong.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The node could not be formatted or started.
     #[error(transparent)]
     StartNode(#[from] StartNodeError),
     /// The pool does not exist. Only an administrator creates pool files, and only once.
@@ -36,10 +33,8 @@ pub enum DaemonError {
         "{0} is not there: correct its path, or for a new file add --create SIZE to the same command"
     )]
     DiskMissing(PathBuf),
-    /// The disk to format is a pool of this very node.
     #[error("{path} is this node's pool, and is never formatted again: {remedy}")]
     OwnPool {
-        /// The disk or file.
         path: PathBuf,
         /// What was probably meant.
         remedy: String,
@@ -59,32 +54,22 @@ pub enum DaemonError {
     /// The client of `cluster create` gave up before anything was formatted.
     #[error("no cluster was created: nobody waits for it any more")]
     CreationGivenUp,
-    /// The disk to format holds recognisable foreign data.
     #[error(
         "{path} is not empty ({holds}); `ballastd format --overwrite-foreign` destroys what it holds"
     )]
-    Foreign {
-        /// The disk or file.
-        path: PathBuf,
-        /// What is there.
-        holds: String,
-    },
-    /// The disk to format would lose its data with the machine's memory.
+    Foreign { path: PathBuf, holds: String },
     #[error(
         "{0} lies in memory, and is not formatted: a restart of this machine would lose writes \
          that were acknowledged as durable. Use a disk, or a file on ext4 or XFS. For a test, set \
          `volatile = true` at the top of the configuration"
     )]
     Volatile(PathBuf),
-    /// A node that joins may not format this disk by itself.
     #[error("{path} is no pool of this cluster, and is not formatted: {problem}")]
     NotFormatted {
-        /// The disk or file.
         path: PathBuf,
         /// Why, and what to do.
         problem: String,
     },
-    /// An entry of `[[disks]]` with `match` does not lead to one disk.
     #[error("no disk is chosen for {pattern}: {problem}")]
     Unmatched {
         /// The entry's pattern.
@@ -92,13 +77,10 @@ pub enum DaemonError {
         /// What matches, and what to do.
         problem: String,
     },
-    /// The cluster gave this machine no id.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// The disk to wipe is in use, or does not hold the named pool.
     #[error("{}: {problem}", path.display())]
     Wipe {
-        /// The disk or file.
         path: PathBuf,
         /// What it holds, and what to do.
         problem: String,
@@ -106,7 +88,6 @@ pub enum DaemonError {
     /// `ballastd check` has found something, and printed it.
     #[error("{0} wrong, see above")]
     Unready(usize),
-    /// The cluster could not be recovered.
     #[error(transparent)]
     Recover(#[from] RecoverError),
     /// The node stopped by itself.
@@ -115,34 +96,12 @@ pub enum DaemonError {
     /// Shard 0 ended, and with it the node.
     #[error(transparent)]
     ShardEnded(#[from] Arc<DaemonError>),
-    /// A listener of the daemon itself could not be opened.
     #[error("can't listen on {address} for {purpose}: {problem}")]
-    Listen {
-        /// What was to be served.
-        purpose: &'static str,
-        /// The listen address.
-        address: String,
-        /// The system's error.
-        problem: io::Error,
-    },
-    /// A system call on a file failed.
+    Listen { purpose: &'static str, address: String, problem: io::Error },
     #[error("can't {action} {path}: {problem}")]
-    File {
-        /// What was to be done.
-        action: &'static str,
-        /// The file or folder.
-        path: PathBuf,
-        /// The system's error.
-        problem: io::Error,
-    },
-    /// A system operation that involves no file failed.
+    File { action: &'static str, path: PathBuf, problem: io::Error },
     #[error("can't {action}: {problem}")]
-    System {
-        /// What was to be done.
-        action: &'static str,
-        /// The system's error.
-        problem: io::Error,
-    },
+    System { action: &'static str, problem: io::Error },
     /// The development cluster did not come up, or is not what the folder says.
     #[error("{0}")]
     Dev(String),

@@ -1,39 +1,20 @@
 //! `ballastd format`: creates one or all of a new node's pools, only on explicit request.
 
-use std::fs;
-use std::io::{self, Seek, SeekFrom};
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::io;
 
 use ballast_block::limits::NODE_SHARDS_MAX;
 use ballast_block::show::show_size;
 use ballast_block::{PoolId, ReplicaId, ShardId};
-use ballast_env::linux::LinuxShard;
 use ballast_node::config::NodeConfig;
 use ballast_node::offline::format;
-use ballast_node::offline::join::Grant;
 use ballast_node::wipe::Holds;
 
 use crate::cli::FormatArguments;
 use crate::disk::{self, Medium};
 use crate::error::DaemonError;
+use crate::pool::{self, Making};
 use crate::settings::Settings;
-use crate::{joining, logging, numbering, wipe};
-
-/// How to make a pool.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Making<'a> {
-    /// Create the pool as a new file of this many bytes.
-    pub create: Option<u64>,
-    /// Overwrite existing data, unless it is a pool.
-    pub overwrite_foreign: bool,
-    /// The new cluster group member, when replacing a pool that held one.
-    pub replacement: Option<ReplicaId>,
-    /// The ids that the cluster gave to a node with `join`.
-    pub grant: Option<&'a Grant>,
-    /// Record the shard in a further pool. The cluster must allow that.
-    pub records_shard: bool,
-}
+use crate::{joining, logging, numbering};
 
 /// Formats all configured pools, or the requested one, and prints their ids.
 ///
@@ -66,7 +47,7 @@ pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
         joining::disks::check_is_matched(&settings, place)?;
         check_is_no_own_pool(arguments, &settings, place)?;
         check(arguments, &settings.shards[place], making(place))?;
-        check_is_durable(&settings, &settings.shards[place].pool)?;
+        pool::check_is_durable(&settings, &settings.shards[place].pool)?;
     }
     if wanted.contains(&0) && arguments.replacement.is_none() {
         settings.check_is_secured()?;
@@ -86,24 +67,14 @@ pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
     for &place in &wanted {
         let config = &settings.shards[place];
         let making = Making { grant: grant.as_ref(), ..making(place) };
-        let make = if making.create.is_some() && joins { format_new_file } else { format };
+        let make =
+            if making.create.is_some() && joins { pool::format_new_file } else { pool::format };
         logging::say(&make(config, settings.numbers[place], making)?.to_string());
         for warning in warnings(arguments, config) {
             eprintln!("ballastd: warning: the pool {} {warning}", config.pool.display());
         }
     }
     Ok(())
-}
-
-/// Refuses to make a pool in memory, unless the configuration asks for that.
-///
-/// # Errors
-/// [`DaemonError::Volatile`].
-pub fn check_is_durable(settings: &Settings, pool: &Path) -> Result<(), DaemonError> {
-    match Medium::of(pool) {
-        Medium::Memory if !settings.is_volatile => Err(DaemonError::Volatile(pool.to_owned())),
-        _ => Ok(()),
-    }
 }
 
 /// What to know about a pool that was just made. A small one is not refused: a stopped node can't
@@ -119,7 +90,7 @@ fn warnings(arguments: &FormatArguments, config: &NodeConfig) -> Vec<String> {
             show_size(bytes)
         ));
     }
-    if let Some(left) = arguments.overwrite_foreign.then(|| wipe::foreign(&config.pool)).flatten() {
+    if let Some(left) = arguments.overwrite_foreign.then(|| pool::foreign(&config.pool)).flatten() {
         all.push(format!(
             "still has a signature ({left}) by which other programs may take it: remove that with \
              `wipefs --all --types noPMBR` before the node starts"
@@ -130,7 +101,7 @@ fn warnings(arguments: &FormatArguments, config: &NodeConfig) -> Vec<String> {
 
 /// The id of the pool on a shard's disk, if it is one of this node.
 fn own_pool(config: &NodeConfig) -> Option<PoolId> {
-    let Ok(Holds::Pool { pool, cluster, node, .. }) = wipe::look(&config.pool) else { return None };
+    let Ok(Holds::Pool { pool, cluster, node, .. }) = pool::look(&config.pool) else { return None };
     ((cluster, node) == (config.cluster, config.node)).then_some(pool)
 }
 
@@ -200,7 +171,7 @@ fn wanted(arguments: &FormatArguments, shards: &[ShardId]) -> Result<Vec<usize>,
     }
 }
 
-/// Refuses what [`format()`] would refuse, and writes nothing: several pools are made all or none.
+/// Refuses what [`pool::format`] would refuse, and writes nothing: several pools are made all or none.
 fn check(
     arguments: &FormatArguments,
     config: &NodeConfig,
@@ -219,91 +190,10 @@ fn check(
         });
     }
     if !overwrite_foreign
-        && matches!(wipe::look(&config.pool), Ok(Holds::Foreign | Holds::Nothing))
-        && let Some(holds) = wipe::foreign(&config.pool)
+        && matches!(pool::look(&config.pool), Ok(Holds::Foreign | Holds::Nothing))
+        && let Some(holds) = pool::foreign(&config.pool)
     {
         return Err(DaemonError::Foreign { path: config.pool.clone(), holds });
     }
-    check_disk(config, making)
-}
-
-fn check_disk(config: &NodeConfig, making: Making<'_>) -> Result<(), DaemonError> {
-    let checked = LinuxShard::run(async |env| {
-        format::check_format(&env, config, making.create, making.overwrite_foreign).await
-    });
-    Ok(checked.map_err(DaemonError::system("start a shard"))??)
-}
-
-/// Formats the pool of one shard.
-pub fn format(
-    config: &NodeConfig,
-    shard: ShardId,
-    making: Making<'_>,
-) -> Result<PoolId, DaemonError> {
-    let Making { create, overwrite_foreign, replacement, grant, records_shard } = making;
-    if create.is_none() {
-        check_disk(config, making)?;
-        let failed = DaemonError::file("erase the backup GPT of", &config.pool);
-        erase_backup_gpt(&config.pool).map_err(failed)?;
-    }
-    let made = LinuxShard::run(async |env| match (shard, grant) {
-        (ShardId(0), Some(grant)) => {
-            format::format_granted(&env, config, create, overwrite_foreign, grant).await
-        }
-        (ShardId(0), None) => {
-            format::format(&env, config, create, overwrite_foreign, replacement).await
-        }
-        _ => {
-            let pool = format::format_further(&env, config, create, overwrite_foreign).await?;
-            if records_shard {
-                format::record_shard(&env, config, shard).await?;
-            }
-            Ok(pool)
-        }
-    });
-    Ok(made.map_err(DaemonError::system("start a shard"))??)
-}
-
-/// Erases the header of a GPT in the disk's last sector. Beside the pool's protective MBR, other
-/// programs would believe it, and restore its table over the first superblock.
-fn erase_backup_gpt(path: &Path) -> io::Result<()> {
-    const SIGNATURE: [u8; 8] = *b"EFI PART";
-    let mut disk = fs::File::options().read(true).write(true).open(path)?;
-    let size = disk.seek(SeekFrom::End(0))?;
-    for sector in [512, 4096] {
-        let (last, mut found) = ((size / sector).saturating_sub(1) * sector, [0; 8]);
-        disk.read_exact_at(&mut found, last)?;
-        if found == SIGNATURE {
-            disk.write_all_at(&[0; 512], last)?;
-        }
-    }
-    disk.sync_all()
-}
-
-/// Like [`format()`] for a new file. It gets its name only when it is whole, and never that of an
-/// existing one.
-pub fn format_new_file(
-    config: &NodeConfig,
-    shard: ShardId,
-    making: Making<'_>,
-) -> Result<PoolId, DaemonError> {
-    let (path, draft) = (&config.pool, draft_of(&config.pool));
-    if draft.exists() {
-        fs::remove_file(&draft).map_err(DaemonError::file("remove", &draft))?;
-    }
-    let pool = format(&NodeConfig { pool: draft.clone(), ..config.clone() }, shard, making)?;
-    let named = fs::hard_link(&draft, path).and_then(|()| fs::remove_file(&draft));
-    let synced = named.and_then(|()| fs::File::open(folder_of(path))?.sync_all());
-    synced.map_err(DaemonError::file("create", path))?;
-    Ok(pool)
-}
-
-/// The folder that a file is in.
-pub fn folder_of(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
-/// The name of a new pool file until it is whole. A crash may leave it behind.
-pub fn draft_of(path: &Path) -> PathBuf {
-    path.with_extension("ballast-draft")
+    pool::check(config, making)
 }

@@ -48,7 +48,6 @@ impl Gate {
         Self { listener, free: Arc::new(Semaphore::new(limit)), seats: Vec::new() }
     }
 
-    /// The next connection.
     pub async fn accept(&mut self) -> Admitted {
         let stream = loop {
             match self.listener.accept().await {

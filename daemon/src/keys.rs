@@ -19,7 +19,6 @@ use crate::vault::{Vault, VaultError};
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct KeysTable {
-    /// The folder of the files.
     pub dir: PathBuf,
     /// Who decrypts those that are not plain.
     pub vault: Option<Vault>,
@@ -75,8 +74,8 @@ impl Follower {
         let decrypt = |ciphertext: &str| {
             let answer = vault.clone().and_then(|vault| vault.decrypt(ciphertext));
             // Each further file would wait as long.
-            if let Err(silent @ VaultError::Silent(_)) = &answer {
-                *vault = Err(silent.clone());
+            if let Err(outage @ VaultError::Unreachable(_)) = &answer {
+                *vault = Err(outage.clone());
             }
             answer.map_err(|error| error.to_string())
         };

@@ -29,9 +29,6 @@ pub const ADMIN_REQUEST_BYTES_MAX: usize = 64 << 10;
 /// spare.
 pub const WORKER_REQUEST_BYTES_MAX: usize = 3 << 20;
 
-/// Head of an HTTP request for metrics or health, in bytes: scrapers send a few hundred.
-pub const HTTP_HEAD_BYTES_MAX: usize = 16 << 10;
-
 /// Connections for metrics and health at a time: a scraper, a kubelet and some people.
 pub const HTTP_CONNECTIONS_MAX: usize = 64;
 
@@ -47,6 +44,3 @@ pub const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 /// The end of the log that is kept for a support bundle, in bytes: about a thousand lines.
 pub const LOG_TAIL_BYTES_MAX: usize = 256 << 10;
-
-/// An answer of Vault, in bytes. One with a key has a few hundred.
-pub const VAULT_ANSWER_BYTES_MAX: usize = 64 << 10;

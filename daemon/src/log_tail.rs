@@ -8,7 +8,6 @@ use crate::limits::LOG_TAIL_BYTES_MAX;
 
 static TAIL: Mutex<VecDeque<u8>> = Mutex::new(VecDeque::new());
 
-/// Appends to the tail.
 pub struct Tail;
 
 impl Write for Tail {

@@ -15,9 +15,10 @@ use crate::log_tail::Tail;
 /// openraft logs every step at `info`, and every heartbeat to an unreachable node at `warn`:
 /// hundreds of lines a second with many volumes. Our own code logs what administrators need. Three
 /// of its modules log an error for every call to a group that has stopped, also after a clean stop.
-/// If a group fails, its core logs why.
+/// If a group fails, its core logs why. rustls logs what a peer sent, and our code the failure that
+/// follows.
 const QUIET: &str = "openraft=error,openraft::raft::raft_inner=off,\
-                     openraft::raft::stream_append=off,openraft::core::heartbeat::worker=off";
+                     openraft::raft::stream_append=off,openraft::core::heartbeat::worker=off,rustls=off";
 
 /// Starts logging. Only the first call of a process has an effect.
 pub fn start(log: &Log) {
@@ -38,9 +39,6 @@ pub fn start(log: &Log) {
 }
 
 /// Whether `level` can be understood; the text says what is wrong.
-///
-/// # Errors
-/// What is wrong with it.
 pub fn check_level(level: &str) -> Result<(), String> {
     filter(level).map(drop)
 }
@@ -79,6 +77,15 @@ mod tests {
         let _only_here = subscriber.set_default();
         assert!(tracing::enabled!(target: "openraft::core::raft_core", Level::ERROR));
         assert!(!tracing::enabled!(target: "openraft::core::heartbeat::worker", Level::ERROR));
+    }
+
+    #[test]
+    fn rustls_logs_only_if_the_level_names_it() {
+        for (level, is_logged) in [("debug", false), ("info,rustls=debug", true)] {
+            let _only_here =
+                tracing_subscriber::registry().with(filter(level).unwrap()).set_default();
+            assert_eq!(tracing::enabled!(target: "rustls::conn", Level::WARN), is_logged);
+        }
     }
 
     #[test]

@@ -20,12 +20,11 @@ use ballast_node::offline::contents::known_shards;
 use ballast_node::wipe::Holds;
 
 use crate::config::ConfigError;
+use crate::pool;
 use crate::settings::Settings;
-use crate::wipe;
 
 const FIRST: ShardId = ShardId(0);
 
-/// What is known about the shard of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Known {
     Shard(ShardId),
@@ -66,7 +65,7 @@ pub fn are_recorded(settings: &Settings) -> bool {
 
 /// The id and the recorded shard of the pool on a disk, if it can be one of this node.
 fn own_pool(config: &NodeConfig) -> Option<(PoolId, Option<ShardId>)> {
-    let Ok(Holds::Pool { pool, cluster, node, shard }) = wipe::look(&config.pool) else {
+    let Ok(Holds::Pool { pool, cluster, node, shard }) = pool::look(&config.pool) else {
         return None;
     };
     // A node with `join` takes its id from its pools.

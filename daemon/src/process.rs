@@ -12,15 +12,10 @@ use nix::unistd::{SysconfVar, sysconf};
 /// Memory, time and files of this process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
-    /// Resident memory, in bytes.
     pub resident_bytes: u64,
-    /// Virtual memory, in bytes.
     pub virtual_bytes: u64,
-    /// User and system time, in seconds.
     pub cpu_seconds: f64,
-    /// When it started, in seconds since 1970.
     pub start_seconds: f64,
-    /// Open files and sockets.
     pub open_files: u64,
     pub threads: u64,
 }
@@ -54,7 +49,6 @@ impl Usage {
     }
 }
 
-/// The time in milliseconds since 1970.
 pub fn wall_ms() -> u64 {
     std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
 }
@@ -119,9 +113,6 @@ pub fn is_alive(pid: u32) -> bool {
 
 /// An empty file for the stand-in of a first pool. It takes memory only once it is used, and lasts
 /// as long as the returned handle.
-///
-/// # Errors
-/// When the system refuses.
 pub fn scratch_file() -> std::io::Result<(File, Scratch)> {
     let file = File::from(memfd_create("ballast-stand-in", MFdFlags::MFD_CLOEXEC)?);
     file.set_len(STAND_IN_BYTES)?;

@@ -40,7 +40,6 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest that a scrape waits for the shards.
 const COLLECT_MAX: Duration = Duration::from_secs(3);
 
-/// The label that tells shards apart: their numbers.
 const SHARD_LABEL: &str = "shard";
 
 /// All metrics of the process. Clones share them.
@@ -66,7 +65,6 @@ impl Metrics {
         Self { handle, recorder, cluster: settings.first().cluster.to_string() }
     }
 
-    /// The recorder for a shard's thread.
     pub fn of_shard(&self, shard: ShardId) -> ShardRecorder {
         let label = Label::new(SHARD_LABEL, shard.0.to_string());
         ShardRecorder { recorder: self.recorder.clone(), label }
@@ -83,7 +81,6 @@ impl Metrics {
         });
     }
 
-    /// The page.
     pub async fn render(&self, access: &Access) -> String {
         let times = futures_util::future::join_all(access.shards.iter().map(collect)).await;
         let labels = [

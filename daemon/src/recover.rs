@@ -90,7 +90,6 @@ fn warn_of_revoked(plan: &Plan) {
     }
 }
 
-/// The plan in human-readable form.
 fn tell(plan: &Plan) -> String {
     let width = plan.groups.iter().map(|group| group.name.len()).max().unwrap_or(0).max(8);
     let mut text = format!("{:width$}  {:24}  WHAT HAPPENS\n", "GROUP", "LAST ENTRY HERE");

@@ -189,7 +189,8 @@ fn start_shards(
     let wirings = wirings(cluster, settings.numbers.iter().copied());
     let start = |(config, wiring): (_, ShardWiring)| {
         let recorder = metrics.of_shard(wiring.shard());
-        shard::start(config, wiring, recorder, joining.clone())
+        let joining = joining.clone();
+        shard::start(config, wiring, recorder, async move { joining.until_known().await })
     };
     settings.shards.into_iter().zip(wirings).map(start).collect()
 }

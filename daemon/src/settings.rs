@@ -1,8 +1,7 @@
 //! A node's validated settings: the configuration file, overridden by flags.
 
-mod shared;
-
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,18 +9,19 @@ use std::time::Duration;
 use ballast_block::limits::NODE_SHARDS_MAX;
 use ballast_block::{ClusterId, DiskClass, Level, NodeId, ShardId};
 use ballast_env::network::Address;
+use ballast_node::cluster::health::ExposureV1;
 use ballast_node::cluster::limits::{CLUSTER_NODES_MAX, LABEL_BYTES_MAX, NODE_LABELS_MAX};
+use ballast_node::cluster::security::Traffic;
 use ballast_node::cluster::{are_labels_in_bounds, is_node_name};
-use ballast_node::config::LeasePolicy;
-use ballast_node::config::{Contact, NodeConfig};
+use ballast_node::config::{Contact, LeasePolicy, NodeConfig};
 use ballast_node::limits::{NO_SPACE_SECONDS_MAX, READ_CACHE_BYTES};
 use ballast_node::{RaftSettings, Reads};
 
-pub use self::shared::NewPool;
-use crate::address::ListenAddress;
+use crate::address::{ListenAddress, TcpAddress};
 use crate::cli::Overrides;
 use crate::config::{
-    ConfigError, ConfigFile, Leases, Log, Moves, NodeEntry, RaftTimes, ReadPolicy, Volumes,
+    ConfigError, ConfigFile, DiskEntry, Leases, Log, Moves, NodeEntry, RaftTimes, ReadPolicy,
+    Volumes,
 };
 use crate::keys::KeysTable;
 use crate::limits::{READ_CACHE_BYTES_MAX, SCRUB_DAYS};
@@ -40,10 +40,22 @@ const OVERCOMMIT_PERCENT_MAX: u64 = 1_000_000;
 const REQUESTS: &str = "memory.requests";
 const READ_CACHE: &str = "memory.read_cache";
 
-/// Longest configurable scrub period, in days.
 const SCRUB_DAYS_MAX: u64 = 365;
 
-/// Everything a process needs to know to run a node.
+/// The name of the pool's file in a `directory`.
+const POOL_FILE: &str = "pool";
+
+/// How a missing pool is made.
+#[derive(Clone, Debug, Default)]
+pub struct NewPool {
+    /// As a new file of this many bytes.
+    pub create: Option<u64>,
+    /// Without a command.
+    pub by_itself: bool,
+    /// For an entry with `match`: why it has no disk. The pool's path is the pattern until it has.
+    pub unmatched: Option<String>,
+}
+
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// What each shard of the node needs, shard 0 first; they differ in their pools.
@@ -56,7 +68,6 @@ pub struct Settings {
     pub classes: Vec<Option<DiskClass>>,
     /// Whether pools may be formatted in memory.
     pub is_volatile: bool,
-    /// Where to listen for administration.
     pub grpc: Option<Address>,
     /// Where root administers the node, if the file says so. Empty for nowhere.
     pub local: Option<PathBuf>,
@@ -64,13 +75,9 @@ pub struct Settings {
     pub tls: Option<Tls>,
     /// Whether the file says that the node is meant to have no certificate.
     pub is_insecure: bool,
-    /// Where its wrapping keys come from.
     pub keys: KeysTable,
-    /// Where to listen for metrics and health.
     pub metrics: Option<Address>,
-    /// Logging.
     pub log: Log,
-    /// Whether to lock the process's memory against paging.
     pub lock_memory: bool,
     /// The limit on provisioned volume size, in percent of pool capacity; `None` for no limit.
     pub overcommit_percent: Option<u64>,
@@ -86,20 +93,16 @@ impl Settings {
         Self::check(file)
     }
 
-    /// Checks a file.
-    ///
-    /// # Errors
-    /// [`ConfigError::Setting`].
     pub fn check(file: ConfigFile) -> Result<Self, ConfigError> {
         if file.cluster == ClusterId::default() {
             return setting("cluster", "is all zeroes: make a UUID of your own, with uuidgen");
         }
         let mut node = match &file.join {
-            Some(join) => shared::node(&file, join)?,
+            Some(join) => joining_node(&file, join)?,
             None => listed_node(&file)?,
         };
-        let (pools, new_pools) = shared::disks(&file)?;
-        let classes = shared::classes(&file, pools.len())?;
+        let (pools, new_pools) = disks(&file)?;
+        let classes = classes(&file, pools.len())?;
         let tls = Tls::of(&file)?;
         let allows_plain = file.insecure || file.tls.as_ref().is_some_and(|tls| !tls.require);
         if file.keys.vault.as_ref().is_some_and(|vault| !vault.has_url()) {
@@ -128,7 +131,7 @@ impl Settings {
         node.read_cache = read_cache(file.memory.read_cache)?;
         let [grpc, metrics] =
             [file.listen.grpc, file.listen.metrics].map(|address| Some(address?.0));
-        node.exposure = crate::exposure::of(&node, grpc.as_ref(), allows_plain);
+        node.exposure = exposure(&node, grpc.as_ref(), allows_plain);
         let shard = |pool| NodeConfig { pool, ..node.clone() };
         let numbers = (0..).map(ShardId).take(pools.len()).collect();
         let shards = pools.into_iter().map(shard).collect();
@@ -153,9 +156,6 @@ impl Settings {
     }
 
     /// Checks what depends on the machine that the node runs on.
-    ///
-    /// # Errors
-    /// [`ConfigError::Setting`].
     pub fn check_machine(&self, memory_bytes: u64) -> Result<(), ConfigError> {
         let requests: usize = self.shards.iter().map(|shard| shard.request_memory).sum();
         let caches: usize = self.shards.iter().map(|shard| shard.read_cache).sum();
@@ -175,9 +175,6 @@ impl Settings {
     }
 
     /// Reads the node's certificate, if it is to have one. Needed before it speaks to any other.
-    ///
-    /// # Errors
-    /// [`ConfigError::Setting`].
     pub fn read_certificate(&mut self) -> Result<(), ConfigError> {
         let Some(tls) = &self.tls else { return Ok(()) };
         let security = Arc::new(tls.open(self.first())?);
@@ -187,9 +184,6 @@ impl Settings {
 
     /// Refuses to set up a new node that would admit anybody, unless the file asks for that. Nodes
     /// that exist start without this check, so that an update stops none.
-    ///
-    /// # Errors
-    /// [`ConfigError::Setting`].
     pub fn check_is_secured(&self) -> Result<(), ConfigError> {
         if self.tls.is_some() || self.is_insecure { Ok(()) } else { Err(crate::tls::missing()) }
     }
@@ -210,12 +204,10 @@ impl Settings {
         self.numbers = sorted(numbers, numbers);
     }
 
-    /// Each shard's number and configuration.
     pub fn numbered(&self) -> impl Iterator<Item = (ShardId, &NodeConfig)> {
         self.numbers.iter().copied().zip(&self.shards)
     }
 
-    /// Makes this process display node ids as names.
     pub fn name_nodes(&self) {
         NodeId::show_as(
             self.first().listed.iter().map(|contact| (contact.node, contact.name.clone())),
@@ -521,7 +513,6 @@ fn raft(times: &RaftTimes) -> Result<RaftSettings, ConfigError> {
     let default = RaftSettings::default();
     let or = |ms: Option<u64>, default| ms.map_or(default, Duration::from_millis);
     let raft = RaftSettings {
-        home: RaftSettings::default().home,
         heartbeat: or(times.heartbeat_ms, default.heartbeat),
         election_min: or(times.election_min_ms, default.election_min),
         election_max: or(times.election_max_ms, default.election_max),
@@ -543,4 +534,198 @@ fn raft(times: &RaftTimes) -> Result<RaftSettings, ConfigError> {
         return setting("raft.election_max_ms", "is over 60000");
     }
     Ok(raft)
+}
+
+/// The node of a file that all nodes share. Such a file has `join` instead of a node list, so each
+/// machine supplies its own name and address. The id is 0 until the node has joined.
+fn joining_node(file: &ConfigFile, join: &[TcpAddress]) -> Result<NodeConfig, ConfigError> {
+    let join: Vec<Address> = join.iter().map(|address| address.0.clone()).collect();
+    if file.node.is_some() || !file.nodes.is_empty() {
+        return setting("join", "takes the place of `node` and [[nodes]]: keep one or the other");
+    }
+    if join.is_empty() || !join.iter().all(is_reachable) {
+        return setting("join", "must have addresses at which nodes listen for their peers");
+    }
+    let host = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let name = file.name.clone().unwrap_or_else(|| host().trim().to_lowercase());
+    if !is_node_name(&name) {
+        let problem = "give a --name of lowercase letters, digits, '-' and '.'";
+        return setting("name", format!("is {name:?}: {problem}"));
+    }
+    let own = Contact { node: NodeId(0), name, peer_address: own_address(file, &join)? };
+    Ok(NodeConfig { join, ..NodeConfig::new(file.cluster, own.node, PathBuf::new(), vec![own]) })
+}
+
+fn own_address(file: &ConfigFile, join: &[Address]) -> Result<Address, ConfigError> {
+    let listen = file.listen.peer.as_ref().map(|address| &address.0);
+    match file
+        .address
+        .as_ref()
+        .map(|address| &address.0)
+        .or(listen.filter(|address| is_reachable(address)))
+    {
+        Some(given) if is_reachable(given) => return Ok(given.clone()),
+        Some(_) => return setting("address", "must be one that the other nodes can connect to"),
+        None => {}
+    }
+    let resolved: Vec<_> =
+        join.iter().filter_map(|address| address.to_string().to_socket_addrs().ok()).collect();
+    let are_all_known = resolved.len() == join.len();
+    let resolved = resolved.into_iter().flatten();
+    // Debian's /etc/hosts maps a machine's own name to a loopback address.
+    let found =
+        resolved.filter_map(source_towards).min_by_key(|address| address.ip().is_loopback());
+    let Some(mut found) = found.filter(|address| are_all_known || !address.ip().is_loopback())
+    else {
+        return setting(
+            "address",
+            "is missing, and `join` does not resolve, or has no route: give --address",
+        );
+    };
+    if let Some(Address::Tcp(listen)) = listen {
+        found.set_port(listen.port());
+    }
+    Ok(Address::Tcp(found))
+}
+
+/// The local address that packets to `peer` would come from, with the peer's port. Sends nothing.
+fn source_towards(peer: SocketAddr) -> Option<SocketAddr> {
+    let any: IpAddr =
+        if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(peer).ok()?;
+    Some(SocketAddr::new(socket.local_addr().ok()?.ip(), peer.port()))
+}
+
+/// The node's pools, as the file lists them, and how each is made.
+fn disks(file: &ConfigFile) -> Result<(Vec<PathBuf>, Vec<NewPool>), ConfigError> {
+    if file.disks.is_empty() {
+        let pools = pools(file.pool.clone(), file.pools.clone())?;
+        return Ok(pools.into_iter().map(|pool| (pool, NewPool::default())).unzip());
+    }
+    if file.pool.is_some() || file.pools.is_some() {
+        return setting("disks", "takes the place of `pool` and `pools`: keep one or the other");
+    }
+    let (paths, new) = file.disks.iter().map(disk).collect::<Result<_, _>>()?;
+    Ok((check_pools("disks", paths)?, new))
+}
+
+/// The class that the file gives each of `pools` pools.
+fn classes(file: &ConfigFile, pools: usize) -> Result<Vec<Option<DiskClass>>, ConfigError> {
+    let parse = |key, word: Option<&String>| {
+        let class = word.map(|word| word.parse::<DiskClass>()).transpose();
+        class.or_else(|error| setting(key, format!("is wrong: {error}")))
+    };
+    let of_all = parse("disk_class", file.disk_class.as_ref())?;
+    let own = |shard: usize| file.disks.get(shard)?.class.as_ref();
+    (0..pools).map(|shard| Ok(parse("disks.class", own(shard))?.or(of_all))).collect()
+}
+
+fn disk(entry: &DiskEntry) -> Result<(PathBuf, NewPool), ConfigError> {
+    let new = NewPool { by_itself: entry.format, ..NewPool::default() };
+    match (&entry.path, &entry.pattern, &entry.directory, entry.size) {
+        (Some(path), None, None, None) => Ok((path.clone(), new)),
+        (None, Some(pattern), None, None) => match glob::Pattern::new(pattern) {
+            Ok(_) => {
+                let unmatched = Some("no disk was looked for".to_owned());
+                Ok((pattern.into(), NewPool { unmatched, ..new }))
+            }
+            Err(error) => setting("disks", format!("has the pattern {pattern:?}: {}", error.msg)),
+        },
+        (None, None, Some(directory), Some(size)) => {
+            Ok((directory.join(POOL_FILE), NewPool { create: Some(size.0), ..new }))
+        }
+        _ => setting("disks", "needs `path`, `match`, or `directory` and `size` in each entry"),
+    }
+}
+
+/// Finds the kinds of traffic for which the node listens on an address other than loopback.
+fn exposure(node: &NodeConfig, grpc: Option<&Address>, allows_plain: bool) -> ExposureV1 {
+    let peer = node.peer_listen.as_ref().or(node.own().map(|contact| &contact.peer_address));
+    let hosts = node.nbd_listen.iter().chain(&node.nvme_listen);
+    let ports = [
+        (Traffic::Peers, Vec::from_iter(peer)),
+        (Traffic::Admin, Vec::from_iter(grpc)),
+        (Traffic::Hosts, Vec::from_iter(hosts)),
+    ];
+    let reached = ports.into_iter().filter(|(_, all)| !all.iter().copied().all(is_local));
+    ExposureV1 {
+        reachable: reached.map(|(traffic, _)| traffic.name().to_owned()).collect(),
+        allows_plain,
+    }
+}
+
+/// Any name but `localhost` counts as reachable, because it may come to mean any address.
+fn is_local(address: &Address) -> bool {
+    match address {
+        Address::Tcp(socket) => socket.ip().to_canonical().is_loopback(),
+        Address::Host(name, _) => name == "localhost",
+        Address::Unix(_) => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: &str = "cluster = \"0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21\"\nname = \"a\"\n\
+        insecure = true\njoin = [\"127.0.0.1:7430\"]\n[[disks]]\ndirectory = \"/data\"\nsize = \"1GiB\"\n";
+
+    fn check(from: &str, to: &str) -> Result<Settings, String> {
+        Settings::check(toml::from_str(&FILE.replace(from, to)).unwrap())
+            .map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_node_finds_its_own_address() {
+        for (line, address) in [
+            ("", "127.0.0.1:7430"),
+            ("listen.peer = \"0.0.0.0:9\"", "127.0.0.1:9"),
+            ("listen.peer = \"127.0.0.2:9\"", "127.0.0.2:9"),
+            ("address = \"a.example:8\"", "a.example:8"),
+        ] {
+            let settings = check("[[disks]]", &format!("{line}\n[[disks]]")).unwrap();
+            assert_eq!(settings.first().own().unwrap().peer_address.to_string(), address);
+        }
+    }
+
+    #[test]
+    fn a_disks_own_class_comes_before_the_nodes() {
+        let first = "disk_class = \"HDD\"\n[[disks]]\npath = \"/a\"\nclass = \"ssd\"\n[[disks]]";
+        let classes = check("[[disks]]", first).unwrap().classes;
+        assert_eq!(format!("{classes:?}"), "[Some(Ssd), Some(Hdd)]");
+    }
+
+    #[test]
+    fn what_does_not_go_with_join_is_refused_by_name() {
+        for (from, to, words) in [
+            ("name", "node = 1\nname", "takes the place of `node`"),
+            ("name", "pool = \"p\"\nname", "takes the place of `pool`"),
+            ("insecure = true", "", "[tls] is missing"),
+            ("insecure", "tls = {}\ninsecure", "contradicts"),
+            ("insecure = true", "tls.plain_hosts = [\"10.0.5\"]", "write 10.0.5.0/24"),
+            ("name", "address = \"0.0.0.0:1\"\nname", "can connect"),
+            ("\"a\"", "\"A_1\"", "lowercase"),
+            ("\"127.0.0.1:7430\"", "", "must have addresses"),
+            ("size = \"1GiB\"", "", "`directory` and `size`"),
+            ("size =", "class = \"flash\"\nsize =", "use nvme, ssd or hdd"),
+            ("size = \"1GiB\"", "match = \"/dev/sd*\"", "`directory` and `size`"),
+            ("directory = \"/data\"\nsize = \"1GiB\"", "match = \"/dev/[a\"", "has the pattern"),
+        ] {
+            let error = check(from, to).unwrap_err();
+            assert!(error.contains(words), "{error}");
+        }
+    }
+
+    #[test]
+    fn only_listeners_beyond_loopback_are_reachable() {
+        let at = |text| Address::parse_tcp(text).unwrap();
+        let mut node = NodeConfig::new(ClusterId::default(), NodeId(1), "pool".into(), Vec::new());
+        node.peer_listen = Some(at("localhost:7430"));
+        node.nbd_listen = vec![at("[::1]:10809"), Address::Unix("nbd.sock".into())];
+        assert_eq!(exposure(&node, Some(&at("127.0.0.1:7440")), false).reachable, [""; 0]);
+        assert_eq!(exposure(&node, Some(&at("0.0.0.0:7440")), false).reachable, ["admin"]);
+        (node.peer_listen, node.nvme_listen) = (Some(at("n1:7430")), Some(at("10.0.0.1:4420")));
+        assert_eq!(exposure(&node, None, false).reachable, ["peers", "hosts"]);
+    }
 }

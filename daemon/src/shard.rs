@@ -6,7 +6,7 @@
 use std::future::Future;
 use std::sync::Arc;
 
-use ballast_block::ShardId;
+use ballast_block::{NodeId, ShardId};
 use ballast_env::Env;
 use ballast_env::linux::LinuxShard;
 use ballast_node::config::NodeConfig;
@@ -17,8 +17,6 @@ use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::DaemonError;
-use crate::joining::Joining;
-use crate::prometheus::ShardRecorder;
 
 /// Jobs in a shard's queue. Further callers wait for a slot.
 const SHARD_JOBS_MAX: usize = 64;
@@ -147,15 +145,15 @@ impl Shard {
     }
 }
 
-/// Starts a shard's thread, which starts its node.
+/// Starts a shard's thread, which starts its node once `node_id` is known.
 ///
 /// # Errors
 /// When the thread can't be spawned.
 pub fn start(
     config: NodeConfig,
     wiring: ShardWiring,
-    recorder: ShardRecorder,
-    joining: Joining,
+    recorder: impl metrics::Recorder + Send + 'static,
+    node_id: impl Future<Output = NodeId> + Send + 'static,
 ) -> Result<Shard, DaemonError> {
     let id = wiring.shard();
     let (jobs, queue) = mpsc::channel(SHARD_JOBS_MAX);
@@ -163,8 +161,8 @@ pub fn start(
     let (stop, stopping) = watch::channel(false);
     let main = move || {
         let _recorder = metrics::set_default_local_recorder(&recorder);
-        let shard_run = ShardRun { queue, tell: tell.clone(), stopping, joining };
-        let ran = LinuxShard::run(|env| shard_run.run(env, config, wiring));
+        let shard_run = ShardRun { queue, tell: tell.clone(), stopping };
+        let ran = LinuxShard::run(|env| shard_run.run(env, config, wiring, node_id));
         let last = match ran {
             Ok(Ok(())) => Condition::Stopped,
             Ok(Err(error)) => Condition::Ended(Arc::new(error)),
@@ -192,7 +190,6 @@ struct ShardRun {
     queue: mpsc::Receiver<Job>,
     tell: watch::Sender<Condition>,
     stopping: watch::Receiver<bool>,
-    joining: Joining,
 }
 
 impl ShardRun {
@@ -201,9 +198,10 @@ impl ShardRun {
         env: Env,
         config: NodeConfig,
         wiring: ShardWiring,
+        node_id: impl Future<Output = NodeId>,
     ) -> Result<(), DaemonError> {
         let started = async {
-            let id = self.joining.until_known().await;
+            let id = node_id.await;
             let config = if config.lists_nodes() { config } else { config.with_id(id) };
             Node::start_at(env, config, wiring).await
         };

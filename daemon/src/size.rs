@@ -5,11 +5,9 @@ use ballast_block::size::parse_configured_size;
 use serde::{Deserialize, Deserializer};
 use thiserror::Error;
 
-/// A number of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Size(pub u64);
 
-/// The text is not a valid size.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error(
     "size {0:?} is not valid: write a whole number of bytes, or one with a unit: KiB, MiB, GiB or \

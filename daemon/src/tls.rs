@@ -34,9 +34,6 @@ pub fn missing() -> ConfigError {
 
 impl Tls {
     /// Reads no certificate yet: a recovery needs none.
-    ///
-    /// # Errors
-    /// [`ConfigError::Setting`].
     pub fn of(file: &ConfigFile) -> Result<Option<Self>, ConfigError> {
         let table = match (&file.tls, file.insecure) {
             (Some(_), true) => return Err(wrong("insecure", "contradicts [tls]: take it out")),
@@ -61,9 +58,6 @@ impl Tls {
     }
 
     /// Reads the certificate, which must be this node's.
-    ///
-    /// # Errors
-    /// [`ConfigError::Setting`].
     pub fn open(&self, node: &NodeConfig) -> Result<Security, ConfigError> {
         let unusable = |problem| wrong("tls.dir", format!("is {}: {problem}", self.dir.display()));
         let certificates =

@@ -24,7 +24,6 @@ pub struct Series {
     limits: Option<Limits>,
 }
 
-/// The series of one shard.
 pub fn of(node: &Node) -> Vec<Series> {
     let (volumes, state) = (load::of_shard(node.admin()).volumes, node.admin().cluster_state());
     let series = |load: VolumeLoadV1| {
@@ -36,7 +35,6 @@ pub fn of(node: &Node) -> Vec<Series> {
     volumes.into_iter().filter_map(series).collect()
 }
 
-/// The text for the page.
 pub fn render(all: &[Series]) -> String {
     let [mut commands, mut turns, mut rates, mut throttled] = <[String; 4]>::default();
     for Series { labels, load, limits } in all {

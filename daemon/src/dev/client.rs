@@ -9,7 +9,6 @@ use super::WantedVolume;
 use super::folder::Description;
 use crate::error::DaemonError;
 
-/// The timeout for one request.
 const QUESTION_MAX: Duration = Duration::from_secs(40);
 
 /// A client of the node at `grpc`, if that says that it is ready.
@@ -20,9 +19,6 @@ pub async fn if_ready(cluster: &Description, grpc: &str) -> Option<Client> {
 }
 
 /// All volumes that are not being deleted.
-///
-/// # Errors
-/// [`DaemonError::Dev`].
 pub async fn volumes(client: &Client) -> Result<Vec<api::Volume>, DaemonError> {
     let mut volumes = client.all_volumes().await.map_err(refused("list volumes"))?;
     volumes.retain(|volume| volume.phase != i32::from(api::VolumePhase::Deleting));
@@ -30,9 +26,6 @@ pub async fn volumes(client: &Client) -> Result<Vec<api::Volume>, DaemonError> {
 }
 
 /// Creates a volume.
-///
-/// # Errors
-/// [`DaemonError::Dev`].
 pub async fn create(
     client: &Client,
     wanted: &WantedVolume,

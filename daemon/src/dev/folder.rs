@@ -7,9 +7,14 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::net::SocketAddr;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use ballast_block::key::DEFAULT_KEY;
 use ballast_block::{ClusterId, ShardId};
+use ballast_secure::at_rest::write_new_key;
+use ballast_secure::{Authority, CertificateError, Identity, Key, Order, Role};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
@@ -18,7 +23,8 @@ use super::ports;
 use crate::cli::Overrides;
 use crate::disk::Medium;
 use crate::error::DaemonError;
-use crate::format::Making;
+use crate::pool::{self, Making};
+use crate::process::wall_ms;
 use crate::settings::Settings;
 use crate::size::Size;
 
@@ -36,17 +42,14 @@ pub struct Description {
     /// The folder of an administrator's certificate, if the cluster has TLS.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub tls_dir: Option<PathBuf>,
-    /// Its nodes, by id.
     pub nodes: Vec<NodeDescription>,
     /// Its volumes, as far as `ballastd dev` knows.
     #[serde(default)]
     pub volumes: Vec<VolumeDescription>,
 }
 
-/// A node in `dev.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NodeDescription {
-    /// Its number.
     pub id: u32,
     /// Its process: the last one that was started, whether or not it still runs; none after the
     /// cluster was stopped.
@@ -59,7 +62,6 @@ pub struct NodeDescription {
     /// Where NVMe/TCP hosts connect. A cluster made by an older version has none.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub nvme: Option<SocketAddr>,
-    /// Administration.
     pub grpc: String,
     pub metrics: String,
     /// Where the other nodes connect.
@@ -95,7 +97,6 @@ fn is_one(number: &u32) -> bool {
     *number == 1
 }
 
-/// A volume in `dev.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct VolumeDescription {
     pub name: String,
@@ -113,9 +114,6 @@ pub struct Folder {
 }
 
 /// Random bytes of the kernel.
-///
-/// # Errors
-/// When it gives none.
 pub fn random_bytes<const N: usize>() -> Result<[u8; N], DaemonError> {
     use std::io::Read;
     let mut bytes = [0; N];
@@ -194,7 +192,7 @@ impl Folder {
     /// was made once is never made again.
     pub fn complete(&self, pool_size: Size) -> Result<(), DaemonError> {
         let description = self.read()?;
-        super::certificates::issue(self, &description)
+        issue_certificates(self, &description)
             .map_err(|error| DaemonError::Dev(error.to_string()))?;
         for node in &description.nodes {
             let folder = self.node_path(node.id);
@@ -205,7 +203,7 @@ impl Folder {
                 replace(&config, text.as_bytes())?;
             }
         }
-        super::keys::share(self, &description)?;
+        share_key(self, &description)?;
         for node in &description.nodes {
             for shard in node.pools_made()..description.pools_per_node {
                 let pool = self.make_pool(node.id, ShardId(shard), pool_size)?;
@@ -230,23 +228,18 @@ impl Folder {
             return Ok("made before".to_owned());
         }
         let making = Making { create: Some(size.0), ..Making::default() };
-        Ok(crate::format::format_new_file(config, shard, making)?.to_string())
+        Ok(pool::format_new_file(config, shard, making)?.to_string())
     }
 
     /// A node's settings.
-    ///
-    /// # Errors
-    /// [`DaemonError::Config`].
     pub fn settings(&self, id: u32) -> Result<Settings, DaemonError> {
         Ok(Settings::load(&self.config_path(id), &Overrides::default())?)
     }
 
-    /// The folder itself.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// A node's folder.
     pub fn node_path(&self, id: u32) -> PathBuf {
         self.path.join(format!("node-{id}"))
     }
@@ -264,7 +257,6 @@ impl Folder {
         self.path.join("dev.json")
     }
 
-    /// What `dev.json` says.
     pub fn read(&self) -> Result<Description, DaemonError> {
         let path = self.json();
         let text = fs::read_to_string(&path).map_err(DaemonError::file("read", &path))?;
@@ -273,7 +265,6 @@ impl Folder {
         })
     }
 
-    /// Changes `dev.json`.
     pub fn change(&self, change: impl FnOnce(&mut Description)) -> Result<(), DaemonError> {
         let _lock = self.lock_json()?;
         let mut description = self.read()?;
@@ -309,9 +300,6 @@ impl Folder {
     }
 
     /// Takes the lock of a node's process; `None` if the node is already running.
-    ///
-    /// # Errors
-    /// When opening or locking the file fails.
     pub fn lock_node(&self, id: u32) -> Result<Option<Held>, DaemonError> {
         try_lock(&self.node_path(id).join("lock"))
     }
@@ -344,6 +332,44 @@ fn replace(path: &Path, text: &[u8]) -> Result<(), DaemonError> {
         fs::rename(&draft, path)
     };
     write().map_err(DaemonError::file("write", path))
+}
+
+const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(8760);
+
+/// Renews all certificates at every start, so none expires. Makes the CA if it is missing.
+fn issue_certificates(folder: &Folder, cluster: &Description) -> Result<(), CertificateError> {
+    let Some(admin) = &cluster.tls_dir else { return Ok(()) };
+    let (ca, issued) = (folder.path().join("ca"), wall_ms() / 1000);
+    if !ca.exists() {
+        Authority::new(cluster.cluster, Key::generate()?, issued)?.write(&ca)?;
+    }
+    let authority = Authority::read(&ca)?;
+    let node = |id| (Role::Node, format!("node-{id}"), folder.node_path(id).join("tls"));
+    let nodes = cluster.nodes.iter().map(|member| node(member.id));
+    for (role, name, out) in nodes.chain([(Role::Admin, "dev".to_owned(), admin.clone())]) {
+        let identity = Identity::new(role, &name).expect("the names are plain");
+        let order = Order {
+            identity,
+            addresses: vec!["127.0.0.1".to_owned()],
+            issued,
+            lifetime: CERTIFICATE_LIFETIME,
+        };
+        authority.issue(&order, &Key::generate()?)?.write(&out)?;
+    }
+    Ok(())
+}
+
+/// Makes the directory with the wrapping key, and the nodes' links to it, as far as they are missing.
+fn share_key(folder: &Folder, cluster: &Description) -> Result<(), DaemonError> {
+    let keys = folder.path().join("keys");
+    if !keys.exists() {
+        write_new_key(&keys, DEFAULT_KEY).map_err(|error| DaemonError::Dev(error.to_string()))?;
+    }
+    let links = cluster.nodes.iter().map(|node| folder.node_path(node.id).join("keys"));
+    for link in links.filter(|link| link.symlink_metadata().is_err()) {
+        symlink("../keys", &link).map_err(DaemonError::file("make", &link))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -3,11 +3,9 @@
 //! Owns the folder (`folder`), its ports (`ports`), the processes (`supervise`, `node`) and what
 //! is printed (`guide`). For development and tests: everything listens on 127.0.0.1 only.
 
-mod certificates;
 mod client;
 mod folder;
 mod guide;
-mod keys;
 pub mod node;
 mod ports;
 mod supervise;
@@ -28,7 +26,6 @@ use crate::size::Size;
 use folder::Folder;
 use supervise::Plan;
 
-/// Nodes of a new cluster when no number is given.
 const NODES_DEFAULT: u32 = 3;
 
 /// Replicas of a new volume in a cluster of that many nodes.

@@ -14,9 +14,6 @@ const LOWEST: u16 = 20_000;
 const CLIENTS_START: u16 = 32_768;
 
 /// `count` free ports on 127.0.0.1, all different.
-///
-/// # Errors
-/// When there are not as many.
 pub fn pick(count: usize) -> Result<Vec<SocketAddr>, DaemonError> {
     let range = LOWEST..clients_start().max(LOWEST + 1000);
     let size = range.end - range.start;

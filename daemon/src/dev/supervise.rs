@@ -23,7 +23,6 @@ use crate::size::Size;
 const READY_MAX: Duration = Duration::from_mins(1);
 /// Longest that the nodes may take to stop: a little more than a node gives itself.
 const STOP_MAX: Duration = Duration::from_secs(20);
-/// Polling interval while waiting for nodes.
 const POLL: Duration = Duration::from_millis(100);
 /// Before a node that died is started again.
 const RESPAWN_PAUSE: Duration = Duration::from_secs(1);
@@ -32,17 +31,11 @@ const LOG_BYTES_MAX: u64 = 16 << 20;
 /// Lines of a log that are shown when its node ends at once.
 const LOG_LINES_SHOWN: usize = 10;
 
-/// What to run.
 pub struct Plan {
-    /// The cluster's folder.
     pub folder: Folder,
-    /// Volumes to create.
     pub volumes: Vec<WantedVolume>,
-    /// Replicas of each.
     pub replicas: u32,
-    /// Whether to start nodes that died again.
     pub respawn: bool,
-    /// Level of the nodes' logs.
     pub log_level: String,
     /// Whether this is the cluster's first start.
     pub is_new: bool,

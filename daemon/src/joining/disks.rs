@@ -16,14 +16,14 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::stat::{major, minor};
 use nix::sys::statvfs::statvfs;
 
+use crate::disk;
 use crate::error::DaemonError;
-use crate::format::{self, Making};
+use crate::pool::{self, Making};
 use crate::settings::Settings;
-use crate::{disk, wipe};
 
 /// The node whose pool that is, if it is a pool of this cluster.
 pub fn owner(config: &NodeConfig) -> Option<NodeId> {
-    match wipe::look(&config.pool) {
+    match pool::look(&config.pool) {
         Ok(Holds::Pool { cluster, node, .. }) if cluster == config.cluster => Some(node),
         _ => None,
     }
@@ -52,10 +52,10 @@ pub fn check_is_empty(settings: &Settings, shard: usize) -> Result<(), DaemonErr
     let path = &config.pool;
     let refuse = |problem: String| Err(DaemonError::NotFormatted { path: path.clone(), problem });
     match (path.exists(), create) {
-        (false, Some(bytes)) if format::folder_of(path).is_dir() => {
-            let free = statvfs(format::folder_of(path))
+        (false, Some(bytes)) if disk::folder_of(path).is_dir() => {
+            let free = statvfs(disk::folder_of(path))
                 .map_or(u64::MAX, |stats| stats.blocks_free() * stats.fragment_size());
-            if free.saturating_add(disk::size(&format::draft_of(path))) < bytes {
+            if free.saturating_add(disk::size(&pool::draft_of(path))) < bytes {
                 return refuse(format!(
                     "its directory has only {} free: lower `size`",
                     show_size(free)
@@ -70,7 +70,7 @@ pub fn check_is_empty(settings: &Settings, shard: usize) -> Result<(), DaemonErr
             }
         }
     }
-    format::check_is_durable(settings, path)?;
+    pool::check_is_durable(settings, path)?;
     let checked = LinuxShard::run(async |env| check_format(&env, config, create, false).await);
     Ok(checked.map_err(DaemonError::system("start a shard"))??)
 }
@@ -105,7 +105,6 @@ fn enlarge(path: &Path, bytes: u64) -> std::io::Result<()> {
     file.sync_all()
 }
 
-/// Why an existing disk or file is not formatted.
 pub(super) struct Obstacle {
     pub what: String,
     remedy: &'static str,
@@ -117,16 +116,16 @@ pub(super) fn obstacle(path: &Path, was_to_be_new: bool) -> Result<Option<Obstac
     if is_attached(path) {
         return found("it is an attached volume, or lies on one".into(), "name a local disk");
     }
-    if let holds @ (Holds::Pool { .. } | Holds::Remains) = wipe::look(path)? {
+    if let holds @ (Holds::Pool { .. } | Holds::Remains) = pool::look(path)? {
         return found(
-            format!("it holds {}", wipe::describe(&holds)),
+            format!("it holds {}", pool::describe(&holds)),
             "check `cluster` and the path",
         );
     }
     if was_to_be_new {
         return found("a file of that name exists, and is no pool".into(), "move it away");
     }
-    match wipe::probe(path) {
+    match pool::probe(path) {
         Ok(None) => {}
         Ok(Some(signature)) => return found(format!("it holds {signature}"), DESTROY),
         Err(error) => {
@@ -171,7 +170,7 @@ pub(super) fn format_missing(settings: &Settings, grant: &Grant) -> Result<(), D
         let (config, create) =
             (settings.shards[shard].with_id(grant.node), settings.new_pools[shard].create);
         let making = Making { create, grant: Some(grant), ..Making::default() };
-        let make = if create.is_some() { format::format_new_file } else { format::format };
+        let make = if create.is_some() { pool::format_new_file } else { pool::format };
         let pool = make(&config, settings.numbers[shard], making)?;
         tracing::info!(%pool, path = ?config.pool, "formatted an empty disk");
     }

@@ -13,8 +13,8 @@ use ballast_node::wipe::Holds;
 
 use super::disks::{is_attached, obstacle, sysfs_folder};
 use crate::error::DaemonError;
+use crate::pool;
 use crate::settings::Settings;
-use crate::wipe;
 
 /// Puts a disk in the place of each pattern, or notes why there is none.
 pub(super) fn choose_disks(settings: &mut Settings) {
@@ -57,7 +57,7 @@ fn identity(name: &Path) -> Option<(u64, Option<u64>)> {
 }
 
 fn choose(config: &NodeConfig, disks: &[PathBuf]) -> Result<PathBuf, String> {
-    let pools = disks.iter().filter_map(|disk| match wipe::look(disk) {
+    let pools = disks.iter().filter_map(|disk| match pool::look(disk) {
         Ok(Holds::Pool { cluster, .. }) => Some((disk, Some(cluster))),
         Ok(Holds::Remains) => Some((disk, None)),
         _ => None,
@@ -74,7 +74,7 @@ fn choose(config: &NodeConfig, disks: &[PathBuf]) -> Result<PathBuf, String> {
             disk.display()
         )),
         ([], Some((disk, None))) => {
-            Err(format!("{} holds {}; {REMEDY}", disk.display(), wipe::describe(&Holds::Remains)))
+            Err(format!("{} holds {}; {REMEDY}", disk.display(), pool::describe(&Holds::Remains)))
         }
         ([], None) => only_empty(config, disks),
     }

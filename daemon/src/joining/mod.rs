@@ -44,7 +44,6 @@ type Request = oneshot::Sender<Result<(), String>>;
 /// The listeners' view of a node that may be waiting for its id.
 #[derive(Clone)]
 pub struct Joining {
-    /// The id, or why there is none yet.
     id: watch::Receiver<Result<NodeId, String>>,
     requests: mpsc::SyncSender<Request>,
 }
@@ -114,9 +113,6 @@ pub fn identify(settings: &mut Settings) -> bool {
 }
 
 /// Asks the cluster once for the ids of a first pool.
-///
-/// # Errors
-/// [`DaemonError::Join`].
 pub fn ask(settings: &Settings) -> Result<Grant, DaemonError> {
     let owner = settings.shards.iter().find_map(disks::owner);
     let asked = LinuxShard::run(async |env| join::join(&env, settings.first(), owner).await);

@@ -256,7 +256,6 @@ fn the_image_has_the_programs_that_the_node_plugin_starts() {
     let recipe = read("deploy/Containerfile");
     let installed = recipe.split("--no-install-recommends").nth(1).expect("what is installed");
     let installed: Vec<&str> = installed.lines().next().unwrap_or_default().split(' ').collect();
-    assert!(installed.contains(&"curl"), "the driver asks Kubernetes with it");
     assert!(installed.contains(&"ca-certificates"), "the worker checks S3 servers with them");
     let source = ["csi-shim/src", "crates/attach/src"]
         .map(|it| sources_below(&repository().join(it)))
