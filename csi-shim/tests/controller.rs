@@ -62,8 +62,8 @@ async fn create(controller: &ControllerService, name: &str) -> Volume {
     answer.into_inner().volume.expect("a volume")
 }
 
-async fn create_code(controller: &ControllerService, it: CreateVolumeRequest) -> Code {
-    controller.create_volume(request(it)).await.map_or_else(|status| status.code(), |_| Code::Ok)
+async fn create_code(controller: &ControllerService, call: CreateVolumeRequest) -> Code {
+    controller.create_volume(request(call)).await.map_or_else(|status| status.code(), |_| Code::Ok)
 }
 
 fn publish(
@@ -79,8 +79,11 @@ fn publish(
     }
 }
 
-async fn publish_code(controller: &ControllerService, it: ControllerPublishVolumeRequest) -> Code {
-    let answer = controller.controller_publish_volume(request(it)).await;
+async fn publish_code(
+    controller: &ControllerService,
+    call: ControllerPublishVolumeRequest,
+) -> Code {
+    let answer = controller.controller_publish_volume(request(call)).await;
     answer.map_or_else(|status| status.code(), |_| Code::Ok)
 }
 
@@ -179,10 +182,10 @@ async fn low_capacity_is_reported_only_for_lack_of_space() {
     let (_fake, controller) = controller().await;
     let capacity = async |name: &str, value: &str| {
         let parameters = BTreeMap::from([(name.to_owned(), value.to_owned())]);
-        let it = GetCapacityRequest { parameters: parameters.clone(), ..Default::default() };
-        let answer = controller.get_capacity(request(it)).await.expect("a capacity").into_inner();
-        let it = CreateVolumeRequest { parameters, ..wanted(value) };
-        let created = controller.create_volume(request(it)).await.map(drop);
+        let call = GetCapacityRequest { parameters: parameters.clone(), ..Default::default() };
+        let answer = controller.get_capacity(request(call)).await.expect("a capacity").into_inner();
+        let call = CreateVolumeRequest { parameters, ..wanted(value) };
+        let created = controller.create_volume(request(call)).await.map(drop);
         (answer, created.map_err(|status| status.message().to_owned()))
     };
     let (mistyped, refused) = capacity("replica", "3").await;
@@ -224,7 +227,7 @@ async fn publishing_takes_a_lease_and_tells_the_node_all_it_needs() {
     assert_eq!(context.addresses.len(), 3);
     assert_eq!(context.addresses[0].as_str(), "127.0.0.2:10809", "the host's own comes first");
 
-    let code = |it| publish_code(&controller, it);
+    let code = |call| publish_code(&controller, call);
     let readonly = ControllerPublishVolumeRequest { readonly: true, ..first.clone() };
     assert_eq!(code(readonly).await, Code::AlreadyExists);
     let elsewhere = publish(&volume, "node-1", mounted(Mode::SingleNodeWriter));
@@ -333,8 +336,8 @@ async fn readers_and_raw_writers_share_a_volume() {
     {
         let volume = create(&controller, name).await;
         for node in ["node-1", "node-2"] {
-            let it = publish(&volume, node, capability.clone());
-            assert_eq!(publish_code(&controller, it).await, Code::Ok, "{name} on {node}");
+            let call = publish(&volume, node, capability.clone());
+            assert_eq!(publish_code(&controller, call).await, Code::Ok, "{name} on {node}");
         }
         let id = ControllerGetVolumeRequest { volume_id: volume.volume_id };
         let answer = controller.controller_get_volume(request(id)).await.expect("it is there");
@@ -360,7 +363,7 @@ async fn pages_are_as_long_as_asked_for_and_tokens_are_checked() {
     loop {
         let page = list(3, &token).await.expect("a page").into_inner();
         assert!(page.entries.len() <= 3);
-        ids.extend(page.entries.into_iter().filter_map(|it| Some(it.volume?.volume_id)));
+        ids.extend(page.entries.into_iter().filter_map(|entry| Some(entry.volume?.volume_id)));
         token = page.next_token;
         if token.is_empty() {
             break;
@@ -376,17 +379,17 @@ async fn volumes_grow_and_never_shrink() {
     let (_fake, controller) = controller().await;
     let volume = create(&controller, "pvc-1").await;
     let expand = async |required_bytes, limit_bytes| {
-        let it = ControllerExpandVolumeRequest {
+        let call = ControllerExpandVolumeRequest {
             volume_id: volume.volume_id.clone(),
             capacity_range: Some(CapacityRange { required_bytes, limit_bytes }),
             ..Default::default()
         };
-        let answer = controller.controller_expand_volume(request(it)).await;
+        let answer = controller.controller_expand_volume(request(call)).await;
         answer.map(tonic::Response::into_inner).map_err(|status| status.code())
     };
     let grown = expand(100 * MIB + 1, 0).await.expect("it grows");
     assert_eq!((grown.capacity_bytes, grown.node_expansion_required), (100 * MIB + 4096, true));
-    assert_eq!(expand(MIB, 0).await.map(|it| it.capacity_bytes), Ok(100 * MIB + 4096));
+    assert_eq!(expand(MIB, 0).await.map(|grown| grown.capacity_bytes), Ok(100 * MIB + 4096));
     assert_eq!(expand(MIB, 50 * MIB).await, Err(Code::OutOfRange));
     assert_eq!(expand(i64::MAX, 0).await, Err(Code::OutOfRange));
     let nothing =
@@ -403,14 +406,14 @@ async fn expansion_fails_until_the_committed_size_is_in_force() {
     let volume = create(&controller, "pvc-1").await;
     let expand = async |within: u64| {
         let range = CapacityRange { required_bytes: 100 * MIB, limit_bytes: 0 };
-        let mut it = request(ControllerExpandVolumeRequest {
+        let mut call = request(ControllerExpandVolumeRequest {
             volume_id: volume.volume_id.clone(),
             capacity_range: Some(range),
             ..Default::default()
         });
-        it.set_timeout(Duration::from_millis(within));
-        let answer = controller.controller_expand_volume(it).await;
-        answer.map(|it| it.into_inner().capacity_bytes).map_err(|status| status.code())
+        call.set_timeout(Duration::from_millis(within));
+        let answer = controller.controller_expand_volume(call).await;
+        answer.map(|grown| grown.into_inner().capacity_bytes).map_err(|status| status.code())
     };
     fake.hold_growth(true);
     for _ in 0..2 {
@@ -459,12 +462,12 @@ async fn a_call_whose_caller_has_gone_runs_to_its_end_before_the_next() {
     let call = controller.controller_publish_volume(request(published));
     tokio::time::timeout(Duration::from_millis(50), call).await.expect_err("it takes longer");
     let unpublish = async || {
-        let it = ControllerUnpublishVolumeRequest {
+        let call = ControllerUnpublishVolumeRequest {
             volume_id: volume.volume_id.clone(),
             node_id: "node-1".to_owned(),
             ..Default::default()
         };
-        let answer = controller.controller_unpublish_volume(request(it)).await;
+        let answer = controller.controller_unpublish_volume(request(call)).await;
         answer.map_or_else(|status| status.code(), |_| Code::Ok)
     };
     assert_eq!(unpublish().await, Code::Aborted);
@@ -486,13 +489,14 @@ async fn validation_confirms_or_says_why_not() {
     let (_fake, controller) = controller().await;
     let volume = create(&controller, "pvc-1").await;
     let validate = async |capability: VolumeCapability, parameters: &[(&str, &str)]| {
-        let it = ValidateVolumeCapabilitiesRequest {
+        let call = ValidateVolumeCapabilitiesRequest {
             volume_id: volume.volume_id.clone(),
             volume_capabilities: vec![capability],
             parameters: parameters.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect(),
             ..Default::default()
         };
-        let answer = controller.validate_volume_capabilities(request(it)).await.expect("an answer");
+        let answer =
+            controller.validate_volume_capabilities(request(call)).await.expect("an answer");
         let answer = answer.into_inner();
         assert_eq!(answer.confirmed.is_none(), !answer.message.is_empty());
         answer.confirmed.is_some()
@@ -516,21 +520,21 @@ async fn every_advertised_capability_has_a_working_call() {
             Capability::Unknown => false,
             Capability::CreateDeleteVolume => {
                 let volume_id = volume.volume_id;
-                let it = DeleteVolumeRequest { volume_id, ..Default::default() };
-                controller.delete_volume(request(it)).await.is_ok()
+                let call = DeleteVolumeRequest { volume_id, ..Default::default() };
+                controller.delete_volume(request(call)).await.is_ok()
             }
             Capability::PublishUnpublishVolume => {
-                let it = ControllerUnpublishVolumeRequest {
+                let call = ControllerUnpublishVolumeRequest {
                     volume_id: volume.volume_id,
                     node_id: "node-1".to_owned(),
                     ..Default::default()
                 };
                 publish_code(&controller, published).await == Code::Ok
-                    && controller.controller_unpublish_volume(request(it)).await.is_ok()
+                    && controller.controller_unpublish_volume(request(call)).await.is_ok()
             }
             Capability::PublishReadonly => {
-                let it = ControllerPublishVolumeRequest { readonly: true, ..published };
-                let answer = controller.controller_publish_volume(request(it)).await;
+                let call = ControllerPublishVolumeRequest { readonly: true, ..published };
+                let answer = controller.controller_publish_volume(request(call)).await;
                 let context = answer.expect("a lease").into_inner().publish_context;
                 PublishContext::parse(&context).expect("our own").export().contains("@ro,")
             }
@@ -541,7 +545,8 @@ async fn every_advertised_capability_has_a_working_call() {
                 assert_eq!(publish_code(&controller, published).await, Code::Ok);
                 let list = controller.list_volumes(request(Default::default())).await;
                 let entries = list.expect("a list").into_inner().entries;
-                let entry = entries.into_iter().find(|it| it.volume.as_ref() == Some(&volume));
+                let entry =
+                    entries.into_iter().find(|entry| entry.volume.as_ref() == Some(&volume));
                 entry.expect("it is listed").status.expect("a status").published_node_ids
                     == ["node-1"]
             }
@@ -553,7 +558,7 @@ async fn every_advertised_capability_has_a_working_call() {
                 (answer.available_capacity, answer.maximum_volume_size) == (free, Some(free))
             }
             Capability::ExpandVolume => {
-                let it = ControllerExpandVolumeRequest {
+                let call = ControllerExpandVolumeRequest {
                     volume_id: volume.volume_id,
                     capacity_range: Some(CapacityRange {
                         required_bytes: 65 * MIB,
@@ -561,12 +566,12 @@ async fn every_advertised_capability_has_a_working_call() {
                     }),
                     ..Default::default()
                 };
-                controller.controller_expand_volume(request(it)).await.is_ok()
+                controller.controller_expand_volume(request(call)).await.is_ok()
             }
             Capability::GetVolume => {
                 let volume_id = volume.volume_id;
-                let it = ControllerGetVolumeRequest { volume_id };
-                controller.controller_get_volume(request(it)).await.is_ok()
+                let call = ControllerGetVolumeRequest { volume_id };
+                controller.controller_get_volume(request(call)).await.is_ok()
             }
             other => attributes::works(&controller, other, &volume).await,
         };

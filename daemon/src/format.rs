@@ -171,7 +171,8 @@ fn wanted(arguments: &FormatArguments, shards: &[ShardId]) -> Result<Vec<usize>,
     }
 }
 
-/// Refuses what [`pool::format`] would refuse, and writes nothing: several pools are made all or none.
+/// Refuses what [`pool::format()`] would refuse, and writes nothing: several pools are made all or
+/// none.
 fn check(
     arguments: &FormatArguments,
     config: &NodeConfig,

@@ -254,8 +254,9 @@ fn a_printed_command_can_be_pasted_whatever_the_folder_is_called() {
     let scratch = Scratch::new("dev-quoted");
     let data = scratch.file("my d;x's");
     let running = Cluster::dev(&scratch, &data, &["--nodes", "1"]);
-    let printed =
-        until("the last line", || Some(running.printed()).filter(|it| it.contains("Logs")));
+    let printed = until("the last line", || {
+        Some(running.printed()).filter(|printed| printed.contains("Logs"))
+    });
     let line = printed.lines().find(|line| line.contains(" dev-node ")).unwrap();
     let words = run("sh", &["-c", &format!("printf '%s\\n' {line}")]);
     assert_eq!(words.lines().nth(3), Some(data.as_str()), "{line}");

@@ -99,7 +99,7 @@ fn a_new_cluster_has_the_newest_level_as_soon_as_a_majority_runs() {
 }
 
 async fn copies_belong_to_their_requests(client: &Client) {
-    let [first, second] = [1, 2].map(|it| format!("00000000-0000-4000-8000-00000000000{it}"));
+    let [first, second] = [1, 2].map(|digit| format!("00000000-0000-4000-8000-00000000000{digit}"));
     let refused = Err(tonic::Code::AlreadyExists);
     for (id, expected) in [(&*first, Ok(())), (&first, Ok(())), (&second, refused), ("", Ok(()))] {
         let (name, volume, request_id) = (|| "once".to_owned(), || "db".to_owned(), || id.into());
@@ -120,6 +120,10 @@ async fn copies_belong_to_their_requests(client: &Client) {
             client.create_snapshot_group(group).await.map(drop),
             client.create_volume(clone).await.map(drop),
         ];
-        assert_eq!(answers.map(|it| it.map_err(|it| it.code())), [expected; 3], "{id:?}");
+        assert_eq!(
+            answers.map(|answer| answer.map_err(|status| status.code())),
+            [expected; 3],
+            "{id:?}"
+        );
     }
 }

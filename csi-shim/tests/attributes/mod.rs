@@ -7,8 +7,8 @@ use super::*;
 fn map(pairs: &str) -> BTreeMap<String, String> {
     pairs
         .split(' ')
-        .filter_map(|it| it.split_once('='))
-        .map(|(key, it)| (key.into(), it.into()))
+        .filter_map(|pair| pair.split_once('='))
+        .map(|(key, value)| (key.into(), value.into()))
         .collect()
 }
 
@@ -31,7 +31,10 @@ async fn health(controller: &ControllerService, volume: &Volume) -> (bool, Strin
     assert_eq!(all.get_ref().entries.contains(&new), old.abnormal);
     (
         old.abnormal,
-        new.health_statuses.iter().map(|it| format!("{:?} {}", it.status(), it.reason)).collect(),
+        new.health_statuses
+            .iter()
+            .map(|entry| format!("{:?} {}", entry.status(), entry.reason))
+            .collect(),
     )
 }
 
@@ -43,12 +46,12 @@ pub async fn works(
     match capability {
         Capability::ModifyVolume => {
             let (volume_id, mutable_parameters) = (volume.volume_id.clone(), map("iops=100"));
-            let it = ControllerModifyVolumeRequest {
+            let call = ControllerModifyVolumeRequest {
                 volume_id,
                 mutable_parameters,
                 ..Default::default()
             };
-            controller.controller_modify_volume(request(it)).await.is_ok()
+            controller.controller_modify_volume(request(call)).await.is_ok()
         }
         Capability::VolumeCondition
         | Capability::GetVolumeHealth
@@ -103,8 +106,8 @@ async fn a_class_from_a_cloud_is_told_all_counterparts_at_once() {
             ["use replicas", "use the StorageClass's", "remove it"],
         ),
     ] {
-        let it = CreateVolumeRequest { parameters: map(class), ..wanted("db") };
-        let refusal = controller.create_volume(request(it)).await.unwrap_err();
+        let call = CreateVolumeRequest { parameters: map(class), ..wanted("db") };
+        let refusal = controller.create_volume(request(call)).await.unwrap_err();
         assert_eq!((refusal.code(), fake.asked()), (Code::InvalidArgument, 0));
         let said = refusal.message().replace(" is unknown", "");
         for (name, counterpart) in class.split([' ', '=']).step_by(2).zip(counterparts) {
@@ -117,7 +120,7 @@ async fn a_class_from_a_cloud_is_told_all_counterparts_at_once() {
 async fn a_volume_whose_limits_an_older_node_has_ignored_is_not_handed_out() {
     let (_fake, controller) = controller().await;
     for code in [Code::FailedPrecondition, Code::AlreadyExists] {
-        let it = CreateVolumeRequest { parameters: map("iops=100"), ..wanted("db") };
-        assert_eq!(create_code(&controller, it).await, code);
+        let call = CreateVolumeRequest { parameters: map("iops=100"), ..wanted("db") };
+        assert_eq!(create_code(&controller, call).await, code);
     }
 }

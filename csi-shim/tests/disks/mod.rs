@@ -12,9 +12,10 @@ async fn a_class_of_disks_is_passed_on_and_limits_the_capacity() {
     };
     let mut capacities = Vec::new();
     for class in ["ssd", "hdd", "nvme"] {
-        let it = GetCapacityRequest { parameters: of(class), ..Default::default() };
-        capacities
-            .push(controller.get_capacity(request(it)).await.unwrap().get_ref().available_capacity);
+        let call = GetCapacityRequest { parameters: of(class), ..Default::default() };
+        capacities.push(
+            controller.get_capacity(request(call)).await.unwrap().get_ref().available_capacity,
+        );
     }
     assert_eq!(capacities[0] * 2, capacities[1]);
     assert!(capacities[2] > 1 << 40, "CreateVolume says that there are no such disks");
@@ -25,8 +26,8 @@ async fn a_class_of_disks_is_passed_on_and_limits_the_capacity() {
         ("ignored", "ssd", Code::FailedPrecondition),
         ("ignored", "ssd", Code::AlreadyExists),
     ] {
-        let it = CreateVolumeRequest { parameters: of(class), ..wanted(name) };
-        assert_eq!(create_code(&controller, it).await, code, "{name} on {class}");
+        let call = CreateVolumeRequest { parameters: of(class), ..wanted(name) };
+        assert_eq!(create_code(&controller, call).await, code, "{name} on {class}");
         assert_eq!(fake.last_created().disks, "ssd");
     }
 }

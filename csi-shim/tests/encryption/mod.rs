@@ -14,8 +14,8 @@ async fn a_class_that_asks_for_encryption_never_gets_a_plain_volume() {
         ("c", "encrypted", "true", Code::AlreadyExists, ""),
     ] {
         let parameters = BTreeMap::from([(parameter.to_owned(), value.to_owned())]);
-        let it = CreateVolumeRequest { parameters, ..wanted(name) };
-        assert_eq!(create_code(&controller, it).await, code, "{name} with {parameter}");
+        let call = CreateVolumeRequest { parameters, ..wanted(name) };
+        assert_eq!(create_code(&controller, call).await, code, "{name} with {parameter}");
         assert_eq!(fake.last_created().encryption_key, key);
     }
 }

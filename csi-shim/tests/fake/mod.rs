@@ -98,11 +98,11 @@ impl Fake {
             let state = self.state();
             (state.acquired.clone(), state.released.clone())
         };
-        for it in acquired.clone() {
-            let _ = self.acquire_lease(Request::new(it)).await;
+        for request in acquired.clone() {
+            let _ = self.acquire_lease(Request::new(request)).await;
         }
-        for it in released.clone() {
-            let _ = self.release_lease(Request::new(it)).await;
+        for request in released.clone() {
+            let _ = self.release_lease(Request::new(request)).await;
         }
         let mut state = self.state();
         (state.acquired, state.released) = (acquired, released);
@@ -142,7 +142,8 @@ impl Fake {
 
 impl State {
     fn find(&mut self, volume: &str) -> Result<&mut api::Volume, Status> {
-        let found = self.volumes.values_mut().find(|it| it.id == volume || it.name == volume);
+        let found =
+            self.volumes.values_mut().find(|known| known.id == volume || known.name == volume);
         found.ok_or_else(|| Status::not_found(format!("there is no volume {volume:?}")))
     }
 }
@@ -276,7 +277,7 @@ impl Admin for Fake {
         move_on(volume, overtaken || moved.is_some());
         if let Some(host) = moved {
             let id = volume.id.clone();
-            volume.leases.retain(|it| it.host != host);
+            volume.leases.retain(|lease| lease.host != host);
             let epoch = state.epochs.entry(id).or_default();
             *epoch += 1;
             let lease = api::Lease { host, epoch: *epoch, ..Default::default() };
@@ -430,7 +431,9 @@ impl Admin for Fake {
         check_seen(volume, request.seen_lease_revision)?;
         let before = volume.leases.len();
         let any = request.epoch == 0;
-        volume.leases.retain(|it| it.host != request.host || !(any || it.epoch == request.epoch));
+        volume
+            .leases
+            .retain(|lease| lease.host != request.host || !(any || lease.epoch == request.epoch));
         let released = volume.leases.len() < before;
         move_on(volume, released || request.seen_lease_revision.is_some());
         Ok(Response::new(api::ReleaseLeaseResponse { released }))

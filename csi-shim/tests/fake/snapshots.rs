@@ -42,7 +42,7 @@ impl Fake {
 
     /// Names of all snapshots.
     pub fn snapshot_names(&self) -> Vec<String> {
-        self.state().snapshots.all.iter().map(|it| it.name.clone()).collect()
+        self.state().snapshots.all.iter().map(|snapshot| snapshot.name.clone()).collect()
     }
 }
 
@@ -53,21 +53,25 @@ impl Snapshots {
 
     fn find(&mut self, snapshot: &str) -> Result<&mut api::Snapshot, Status> {
         self.admit()?;
-        let found = self.all.iter_mut().find(|it| it.id == snapshot || it.name == snapshot);
+        let found =
+            self.all.iter_mut().find(|known| known.id == snapshot || known.name == snapshot);
         found.ok_or_else(|| Status::not_found(format!("there is no snapshot {snapshot:?}")))
     }
 
     /// A node's own copy lags for ever here, so a caller that does not ask for `fresh` is noticed.
-    pub(super) fn get(&mut self, it: &api::GetSnapshotRequest) -> Result<api::Snapshot, Status> {
-        let found = self.find(&it.snapshot)?.clone();
+    pub(super) fn get(
+        &mut self,
+        request: &api::GetSnapshotRequest,
+    ) -> Result<api::Snapshot, Status> {
+        let found = self.find(&request.snapshot)?.clone();
         let lagging = api::SnapshotPhase::Cutting as i32;
-        Ok(api::Snapshot { phase: if it.fresh { found.phase } else { lagging }, ..found })
+        Ok(api::Snapshot { phase: if request.fresh { found.phase } else { lagging }, ..found })
     }
 
-    pub(super) fn delete(&mut self, it: &api::DeleteSnapshotRequest) -> Result<bool, Status> {
+    pub(super) fn delete(&mut self, request: &api::DeleteSnapshotRequest) -> Result<bool, Status> {
         self.admit()?;
-        let Ok(found) = self.find(&it.snapshot).cloned() else { return Ok(false) };
-        if let Some(lease) = found.leases.first().filter(|_| !it.force) {
+        let Ok(found) = self.find(&request.snapshot).cloned() else { return Ok(false) };
+        if let Some(lease) = found.leases.first().filter(|_| !request.force) {
             return Err(Status::failed_precondition(format!("{} reads it", lease.host)));
         }
         self.all.retain(|other| other.id != found.id);
@@ -76,14 +80,17 @@ impl Snapshots {
 }
 
 impl State {
-    pub(super) fn cut(&mut self, it: api::CreateSnapshotRequest) -> Result<api::Snapshot, Status> {
+    pub(super) fn cut(
+        &mut self,
+        request: api::CreateSnapshotRequest,
+    ) -> Result<api::Snapshot, Status> {
         self.snapshots.admit()?;
-        if self.snapshots.find(&it.name).is_err() {
-            let volume = self.find(&it.volume)?.clone();
+        if self.snapshots.find(&request.name).is_err() {
+            let volume = self.find(&request.volume)?.clone();
             self.numbers += 1;
             self.snapshots.all.push(api::Snapshot {
                 id: format!("00000000-0000-4000-9000-{:012x}", self.numbers),
-                name: it.name.clone(),
+                name: request.name.clone(),
                 volume_id: volume.id,
                 phase: api::SnapshotPhase::Cutting as i32,
                 size_bytes: volume.size_bytes,
@@ -92,8 +99,8 @@ impl State {
             });
         }
         let uncut = self.snapshots.uncut;
-        let snapshot = self.snapshots.find(&it.name)?;
-        if snapshot.volume_id != it.volume {
+        let snapshot = self.snapshots.find(&request.name)?;
+        if snapshot.volume_id != request.volume {
             return Err(Status::already_exists("it is of another volume"));
         }
         if let Some(code) = uncut {
@@ -106,30 +113,34 @@ impl State {
     /// At most two snapshots, whatever was asked for.
     pub(super) fn page(
         &mut self,
-        it: &api::ListSnapshotsRequest,
+        request: &api::ListSnapshotsRequest,
     ) -> Result<api::ListSnapshotsResponse, Status> {
         self.snapshots.admit()?;
-        let after = match it.page_token.as_str() {
+        let after = match request.page_token.as_str() {
             "" => Some(""),
             token => token.strip_prefix("after/"),
         };
         let after = after.ok_or_else(|| Status::invalid_argument("no token of mine"))?;
-        let is_wanted = |one: &&api::Snapshot| it.volume.is_empty() || one.volume_id == it.volume;
+        let is_wanted =
+            |one: &&api::Snapshot| request.volume.is_empty() || one.volume_id == request.volume;
         let all: Vec<_> = self.snapshots.all.iter().filter(is_wanted).cloned().collect();
-        if all.is_empty() && !it.volume.is_empty() {
-            self.find(&it.volume)?;
+        if all.is_empty() && !request.volume.is_empty() {
+            self.find(&request.volume)?;
         }
         let mut snapshots: Vec<_> = all.into_iter().filter(|one| *one.id > *after).collect();
-        let size = if it.page_size == 1 { 1 } else { 2 };
+        let size = if request.page_size == 1 { 1 } else { 2 };
         let more = snapshots.len() > size;
         snapshots.truncate(size);
         let last = snapshots.last().filter(|_| more).map(|one| format!("after/{}", one.id));
         Ok(api::ListSnapshotsResponse { snapshots, next_page_token: last.unwrap_or_default() })
     }
 
-    pub(super) fn origin(&mut self, it: &api::VolumeSource) -> Result<api::VolumeOrigin, Status> {
+    pub(super) fn origin(
+        &mut self,
+        source: &api::VolumeSource,
+    ) -> Result<api::VolumeOrigin, Status> {
         self.snapshots.admit()?;
-        let (snapshot_id, volume_id) = match it.source.as_ref().expect("the driver names one") {
+        let (snapshot_id, volume_id) = match source.source.as_ref().expect("the driver names one") {
             Source::Volume(volume) => (String::new(), self.find(volume)?.id.clone()),
             Source::Snapshot(snapshot) => {
                 let found = self.snapshots.find(snapshot)?;

@@ -17,39 +17,44 @@ fn asked(volume: &str, name: &str) -> CreateSnapshotRequest {
     CreateSnapshotRequest { source_volume_id, name, ..Default::default() }
 }
 
-async fn take(it: &ControllerService, asked: CreateSnapshotRequest) -> Result<Snapshot, Status> {
+async fn take(
+    service: &ControllerService,
+    asked: CreateSnapshotRequest,
+) -> Result<Snapshot, Status> {
     let mut asked = Request::new(asked);
     asked.set_timeout(Duration::from_secs(1));
-    Ok(it.create_snapshot(asked).await?.into_inner().snapshot.expect("a snapshot"))
+    Ok(service.create_snapshot(asked).await?.into_inner().snapshot.expect("a snapshot"))
 }
 
-async fn snapshot(it: &ControllerService, volume: &Volume, name: &str) -> Snapshot {
-    take(it, asked(&volume.volume_id, name)).await.expect("it is taken")
+async fn snapshot(service: &ControllerService, volume: &Volume, name: &str) -> Snapshot {
+    take(service, asked(&volume.volume_id, name)).await.expect("it is taken")
 }
 
-async fn get(it: &ControllerService, id: &str) -> Result<Snapshot, Status> {
+async fn get(service: &ControllerService, id: &str) -> Result<Snapshot, Status> {
     let get = GetSnapshotRequest { snapshot_id: id.to_owned(), ..Default::default() };
-    Ok(it.get_snapshot(request(get)).await?.into_inner().snapshot.expect("a snapshot"))
+    Ok(service.get_snapshot(request(get)).await?.into_inner().snapshot.expect("a snapshot"))
 }
 
-async fn forget(it: &ControllerService, id: &str) -> Result<(), Status> {
+async fn forget(service: &ControllerService, id: &str) -> Result<(), Status> {
     let delete = DeleteSnapshotRequest { snapshot_id: id.to_owned(), ..Default::default() };
-    it.delete_snapshot(request(delete)).await.map(drop)
+    service.delete_snapshot(request(delete)).await.map(drop)
 }
 
-async fn delete(it: &ControllerService, volume: &Volume) {
+async fn delete(service: &ControllerService, volume: &Volume) {
     let delete = DeleteVolumeRequest { volume_id: volume.volume_id.clone(), ..Default::default() };
-    it.delete_volume(request(delete)).await.expect("it is deleted");
+    service.delete_volume(request(delete)).await.expect("it is deleted");
 }
 
-async fn page(it: &ControllerService, list: ListSnapshotsRequest) -> (Vec<Snapshot>, String) {
-    let page = it.list_snapshots(request(list)).await.expect("a list").into_inner();
+async fn page(service: &ControllerService, list: ListSnapshotsRequest) -> (Vec<Snapshot>, String) {
+    let page = service.list_snapshots(request(list)).await.expect("a list").into_inner();
     (page.entries.into_iter().filter_map(|entry| entry.snapshot).collect(), page.next_token)
 }
 
-async fn listed(it: &ControllerService, volume: &str, snapshot: &str) -> Vec<Snapshot> {
+async fn listed(service: &ControllerService, volume: &str, snapshot: &str) -> Vec<Snapshot> {
     let (source_volume_id, snapshot_id) = (volume.to_owned(), snapshot.to_owned());
-    page(it, ListSnapshotsRequest { source_volume_id, snapshot_id, ..Default::default() }).await.0
+    page(service, ListSnapshotsRequest { source_volume_id, snapshot_id, ..Default::default() })
+        .await
+        .0
 }
 
 fn of_snapshot(id: &str) -> Option<VolumeContentSource> {
@@ -64,7 +69,7 @@ fn of_volume(id: &str) -> Option<VolumeContentSource> {
 
 /// Creates a volume from a source, with a required size and a limit in MiB.
 async fn copy(
-    it: &ControllerService,
+    service: &ControllerService,
     name: &str,
     source: &Option<VolumeContentSource>,
     (required, limit): (i64, i64),
@@ -72,18 +77,18 @@ async fn copy(
     let range = CapacityRange { required_bytes: required * MIB, limit_bytes: limit * MIB };
     let (volume_content_source, capacity_range) = (source.clone(), Some(range));
     let create = CreateVolumeRequest { volume_content_source, capacity_range, ..wanted(name) };
-    Ok(it.create_volume(request(create)).await?.into_inner().volume.expect("a volume"))
+    Ok(service.create_volume(request(create)).await?.into_inner().volume.expect("a volume"))
 }
 
 /// Whether the call behind a capability of this topic works.
-pub async fn works(it: &ControllerService, capability: Capability, volume: &Volume) -> bool {
-    let taken = snapshot(it, volume, &format!("{capability:?}")).await;
+pub async fn works(service: &ControllerService, capability: Capability, volume: &Volume) -> bool {
+    let taken = snapshot(service, volume, &format!("{capability:?}")).await;
     match capability {
-        Capability::CreateDeleteSnapshot => forget(it, &taken.snapshot_id).await.is_ok(),
-        Capability::ListSnapshots => listed(it, &volume.volume_id, "").await == [taken],
-        Capability::GetSnapshot => get(it, &taken.snapshot_id).await.ok() == Some(taken),
+        Capability::CreateDeleteSnapshot => forget(service, &taken.snapshot_id).await.is_ok(),
+        Capability::ListSnapshots => listed(service, &volume.volume_id, "").await == [taken],
+        Capability::GetSnapshot => get(service, &taken.snapshot_id).await.ok() == Some(taken),
         Capability::CloneVolume => {
-            copy(it, "copy", &of_volume(&volume.volume_id), (0, 0)).await.is_ok()
+            copy(service, "copy", &of_volume(&volume.volume_id), (0, 0)).await.is_ok()
         }
         other => panic!("{other:?} is advertised and not tried here"),
     }
@@ -91,30 +96,30 @@ pub async fn works(it: &ControllerService, capability: Capability, volume: &Volu
 
 #[tokio::test]
 async fn a_snapshot_is_taken_once_and_outlives_its_volume() {
-    let (fake, it) = controller().await;
-    let (volume, other) = (create(&it, "same").await, create(&it, "other").await);
-    let taken = snapshot(&it, &volume, "same").await;
+    let (fake, service) = controller().await;
+    let (volume, other) = (create(&service, "same").await, create(&service, "other").await);
+    let taken = snapshot(&service, &volume, "same").await;
     assert!(taken.ready_to_use && taken.source_volume_id == volume.volume_id);
     assert_eq!(taken.size_bytes, 64 * MIB);
     let time = taken.creation_time.expect("a time");
     assert_eq!((time.seconds, time.nanos), (1_700_000_000, 250_000_000));
-    assert_eq!(code(take(&it, asked(&other.volume_id, "same")).await), Code::AlreadyExists);
-    assert_ne!(snapshot(&it, &volume, &"S".repeat(128)).await.snapshot_id, taken.snapshot_id);
-    delete(&it, &volume).await;
-    assert_eq!(snapshot(&it, &volume, "same").await, taken);
-    assert_eq!(get(&it, &taken.snapshot_id).await.expect("it stays"), taken);
-    assert_eq!(listed(&it, &volume.volume_id, "").await.len(), 2);
+    assert_eq!(code(take(&service, asked(&other.volume_id, "same")).await), Code::AlreadyExists);
+    assert_ne!(snapshot(&service, &volume, &"S".repeat(128)).await.snapshot_id, taken.snapshot_id);
+    delete(&service, &volume).await;
+    assert_eq!(snapshot(&service, &volume, "same").await, taken);
+    assert_eq!(get(&service, &taken.snapshot_id).await.expect("it stays"), taken);
+    assert_eq!(listed(&service, &volume.volume_id, "").await.len(), 2);
     for _ in 0..2 {
-        forget(&it, &taken.snapshot_id).await.expect("it is deleted");
+        forget(&service, &taken.snapshot_id).await.expect("it is deleted");
     }
-    assert_eq!(code(get(&it, &taken.snapshot_id).await), Code::NotFound);
+    assert_eq!(code(get(&service, &taken.snapshot_id).await), Code::NotFound);
     assert_eq!(fake.snapshot_names().len(), 1);
 }
 
 #[tokio::test]
 async fn invalid_snapshots_are_refused_and_the_sidecars_metadata_is_accepted() {
-    let (fake, it) = controller().await;
-    let id = create(&it, "data").await.volume_id;
+    let (fake, service) = controller().await;
+    let id = create(&service, "data").await.volume_id;
     let long = "n".repeat(129);
     for (volume, name, expected) in [
         (&*id, "", Code::InvalidArgument),
@@ -123,7 +128,7 @@ async fn invalid_snapshots_are_refused_and_the_sidecars_metadata_is_accepted() {
         ("data", "s", Code::NotFound),
         (UNKNOWN, "s", Code::NotFound),
     ] {
-        assert_eq!(code(take(&it, asked(volume, name)).await), expected, "{volume} {name}");
+        assert_eq!(code(take(&service, asked(volume, name)).await), expected, "{volume} {name}");
     }
     let mut with = asked(&id, "s");
     for key in ["volumesnapshot/name", "volumesnapshot/namespace", "volumesnapshotcontent/name"] {
@@ -131,54 +136,54 @@ async fn invalid_snapshots_are_refused_and_the_sidecars_metadata_is_accepted() {
     }
     let mut wrong = with.clone();
     wrong.parameters.insert("replicas".to_owned(), "3".to_owned());
-    let refused = take(&it, wrong).await.expect_err("a snapshot has no such parameter");
+    let refused = take(&service, wrong).await.expect_err("a snapshot has no such parameter");
     assert!(refused.code() == Code::InvalidArgument && refused.message().contains("replicas"));
     assert!(fake.snapshot_names().is_empty());
-    take(&it, with).await.expect("it is taken");
-    assert_eq!(code(get(&it, "").await), Code::InvalidArgument);
-    assert_eq!(code(forget(&it, "").await), Code::InvalidArgument);
+    take(&service, with).await.expect("it is taken");
+    assert_eq!(code(get(&service, "").await), Code::InvalidArgument);
+    assert_eq!(code(forget(&service, "").await), Code::InvalidArgument);
 }
 
 #[tokio::test]
 async fn a_snapshot_that_may_still_be_taken_never_gets_a_final_code() {
-    let (fake, it) = controller().await;
-    let volume = create(&it, "data").await;
+    let (fake, service) = controller().await;
+    let volume = create(&service, "data").await;
     for failure in [Code::Unavailable, Code::Internal, Code::Unknown] {
         fake.hold_cuts(Some(failure));
-        let failed = take(&it, asked(&volume.volume_id, "s")).await;
+        let failed = take(&service, asked(&volume.volume_id, "s")).await;
         assert_eq!(code(failed), Code::Unavailable, "{failure:?}");
     }
-    let cutting = get(&it, &fake.snapshot_id("s")).await.expect("it is known");
+    let cutting = get(&service, &fake.snapshot_id("s")).await.expect("it is known");
     assert!(!cutting.ready_to_use);
     fake.hold_cuts(None);
-    let taken = snapshot(&it, &volume, "s").await;
+    let taken = snapshot(&service, &volume, "s").await;
     assert_eq!(taken, Snapshot { ready_to_use: true, ..cutting });
-    assert_eq!(listed(&it, "", &taken.snapshot_id).await, [taken]);
+    assert_eq!(listed(&service, "", &taken.snapshot_id).await, [taken]);
 }
 
 #[tokio::test]
 async fn snapshots_that_are_not_cut_are_not_listed_and_do_not_shorten_a_page() {
-    let (fake, it) = controller().await;
-    let volume = create(&it, "data").await;
+    let (fake, service) = controller().await;
+    let volume = create(&service, "data").await;
     let mut cut = Vec::new();
     for (name, is_cut) in [("a", true), ("b", false), ("c", false), ("d", true), ("e", false)] {
         fake.hold_cuts((!is_cut).then_some(Code::Internal));
-        cut.extend(take(&it, asked(&volume.volume_id, name)).await);
+        cut.extend(take(&service, asked(&volume.volume_id, name)).await);
     }
     assert_eq!((cut.len(), fake.snapshot_names().len()), (2, 5));
-    assert_eq!(listed(&it, "", "").await, cut);
-    assert_eq!(listed(&it, &volume.volume_id, "").await, cut);
-    assert_eq!(listed(&it, "", &fake.snapshot_id("b")).await, []);
+    assert_eq!(listed(&service, "", "").await, cut);
+    assert_eq!(listed(&service, &volume.volume_id, "").await, cut);
+    assert_eq!(listed(&service, "", &fake.snapshot_id("b")).await, []);
     assert_eq!(
-        page(&it, ListSnapshotsRequest { max_entries: 2, ..Default::default() }).await.0,
+        page(&service, ListSnapshotsRequest { max_entries: 2, ..Default::default() }).await.0,
         cut
     );
 }
 
 #[tokio::test]
 async fn a_cluster_that_refuses_snapshots_or_does_not_know_them_says_so() {
-    let (fake, it) = controller().await;
-    let volume = create(&it, "data").await;
+    let (fake, service) = controller().await;
+    let volume = create(&service, "data").await;
     for (refusal, expected, words) in [
         (Code::FailedPrecondition, Code::FailedPrecondition, "the cluster's words"),
         (Code::ResourceExhausted, Code::ResourceExhausted, "the cluster's words"),
@@ -186,11 +191,11 @@ async fn a_cluster_that_refuses_snapshots_or_does_not_know_them_says_so() {
     ] {
         fake.refuse_snapshots(Some(refusal));
         let answers = [
-            take(&it, asked(&volume.volume_id, "s")).await.map(drop),
-            get(&it, UNKNOWN).await.map(drop),
-            forget(&it, UNKNOWN).await,
-            it.list_snapshots(request(Default::default())).await.map(drop),
-            copy(&it, "copy", &of_volume(&volume.volume_id), (64, 0)).await.map(drop),
+            take(&service, asked(&volume.volume_id, "s")).await.map(drop),
+            get(&service, UNKNOWN).await.map(drop),
+            forget(&service, UNKNOWN).await,
+            service.list_snapshots(request(Default::default())).await.map(drop),
+            copy(&service, "copy", &of_volume(&volume.volume_id), (64, 0)).await.map(drop),
         ];
         for answer in answers {
             let status = answer.expect_err("it is refused");
@@ -202,82 +207,86 @@ async fn a_cluster_that_refuses_snapshots_or_does_not_know_them_says_so() {
 
 #[tokio::test]
 async fn a_snapshot_is_deleted_by_its_id_only_and_not_under_a_reader() {
-    let (fake, it) = controller().await;
-    let taken = snapshot(&it, &create(&it, "data").await, "s").await;
+    let (fake, service) = controller().await;
+    let taken = snapshot(&service, &create(&service, "data").await, "s").await;
     for id in ["s", UNKNOWN] {
-        forget(&it, id).await.expect("there is nothing to delete");
-        assert_eq!(code(get(&it, id).await), Code::NotFound);
+        forget(&service, id).await.expect("there is nothing to delete");
+        assert_eq!(code(get(&service, id).await), Code::NotFound);
     }
     fake.read_snapshot(&taken.snapshot_id, "backup");
-    let refused = forget(&it, &taken.snapshot_id).await.expect_err("it is read");
+    let refused = forget(&service, &taken.snapshot_id).await.expect_err("it is read");
     assert!(refused.code() == Code::FailedPrecondition && refused.message().contains("backup"));
     assert_eq!(fake.snapshot_names(), ["s"]);
 }
 
 #[tokio::test]
 async fn snapshots_are_listed_by_id_by_source_and_in_pages() {
-    let (_fake, it) = controller().await;
-    let volumes = [create(&it, "a").await, create(&it, "b").await];
+    let (_fake, service) = controller().await;
+    let volumes = [create(&service, "a").await, create(&service, "b").await];
     let mut all = Vec::new();
     for number in 0..7 {
-        all.push(snapshot(&it, &volumes[number / 5], &format!("s{number}")).await);
+        all.push(snapshot(&service, &volumes[number / 5], &format!("s{number}")).await);
     }
     let (a, b, first) = (&volumes[0].volume_id, &volumes[1].volume_id, &all[0].snapshot_id);
-    assert_eq!(listed(&it, "", "").await, all);
-    assert_eq!(listed(&it, a, "").await, all[..5]);
-    assert_eq!(listed(&it, a, first).await, all[..1]);
+    assert_eq!(listed(&service, "", "").await, all);
+    assert_eq!(listed(&service, a, "").await, all[..5]);
+    assert_eq!(listed(&service, a, first).await, all[..1]);
     for (volume, id) in [(&**b, &**first), ("a", ""), (UNKNOWN, ""), ("", "s0"), ("", UNKNOWN)] {
-        assert_eq!(listed(&it, volume, id).await, [], "{volume} {id}");
+        assert_eq!(listed(&service, volume, id).await, [], "{volume} {id}");
     }
     let from = |starting_token, max_entries| ListSnapshotsRequest {
         starting_token,
         max_entries,
         ..Default::default()
     };
-    let (three, token) = page(&it, from(String::new(), 3)).await;
+    let (three, token) = page(&service, from(String::new(), 3)).await;
     assert_eq!(three, all[..3]);
-    forget(&it, &all[2].snapshot_id).await.expect("it is deleted");
-    assert_eq!(page(&it, from(token, 0)).await, (all[3..].to_vec(), String::new()));
+    forget(&service, &all[2].snapshot_id).await.expect("it is deleted");
+    assert_eq!(page(&service, from(token, 0)).await, (all[3..].to_vec(), String::new()));
     for (token, entries, expected) in [("odd", 0, Code::Aborted), ("", -1, Code::InvalidArgument)] {
-        let answer = it.list_snapshots(request(from(token.to_owned(), entries))).await;
+        let answer = service.list_snapshots(request(from(token.to_owned(), entries))).await;
         assert_eq!(code(answer), expected);
     }
 }
 
 #[tokio::test]
 async fn a_copy_names_its_source_and_is_found_again_when_that_is_gone() {
-    let (_fake, it) = controller().await;
-    let volume = create(&it, "data").await;
-    let taken = snapshot(&it, &volume, "s").await;
+    let (_fake, service) = controller().await;
+    let volume = create(&service, "data").await;
+    let taken = snapshot(&service, &volume, "s").await;
     let sources = [of_snapshot(&taken.snapshot_id), of_volume(&volume.volume_id), None];
     let mut copies = Vec::new();
     for (number, source) in sources.iter().enumerate() {
         let name = format!("copy-{number}");
-        let made = copy(&it, &name, source, (96, 0)).await.expect("it is made");
+        let made = copy(&service, &name, source, (96, 0)).await.expect("it is made");
         assert_eq!((&made.content_source, made.capacity_bytes), (source, 96 * MIB));
         for other in sources.iter().filter(|other| *other != source) {
-            assert_eq!(code(copy(&it, &name, other, (96, 0)).await), Code::AlreadyExists);
+            assert_eq!(code(copy(&service, &name, other, (96, 0)).await), Code::AlreadyExists);
         }
         copies.push(made);
     }
-    forget(&it, &taken.snapshot_id).await.expect("it is deleted");
-    delete(&it, &volume).await;
+    forget(&service, &taken.snapshot_id).await.expect("it is deleted");
+    delete(&service, &volume).await;
     for (number, made) in copies.iter().enumerate() {
-        let again = copy(&it, &format!("copy-{number}"), &made.content_source, (96, 0)).await;
+        let again = copy(&service, &format!("copy-{number}"), &made.content_source, (96, 0)).await;
         assert_eq!(&again.expect("it is found"), made);
         let get = ControllerGetVolumeRequest { volume_id: made.volume_id.clone() };
-        let got = it.controller_get_volume(request(get)).await.expect("it is there");
+        let got = service.controller_get_volume(request(get)).await.expect("it is there");
         assert_eq!(got.into_inner().volume.as_ref(), Some(made));
     }
-    let list = it.list_volumes(request(Default::default())).await.expect("a list").into_inner();
-    assert_eq!(list.entries.into_iter().filter_map(|it| it.volume).collect::<Vec<_>>(), copies);
+    let list =
+        service.list_volumes(request(Default::default())).await.expect("a list").into_inner();
+    assert_eq!(
+        list.entries.into_iter().filter_map(|entry| entry.volume).collect::<Vec<_>>(),
+        copies
+    );
 }
 
 #[tokio::test]
 async fn a_copy_needs_a_source_and_is_no_smaller_than_it() {
-    let (fake, it) = controller().await;
-    let volume = create(&it, "data").await;
-    let taken = snapshot(&it, &volume, "s").await;
+    let (fake, service) = controller().await;
+    let volume = create(&service, "data").await;
+    let taken = snapshot(&service, &volume, "s").await;
     for (source, expected) in [
         (of_snapshot(""), Code::InvalidArgument),
         (of_volume(""), Code::InvalidArgument),
@@ -286,29 +295,29 @@ async fn a_copy_needs_a_source_and_is_no_smaller_than_it() {
         (of_snapshot(&volume.volume_id), Code::NotFound),
         (of_volume(&taken.snapshot_id), Code::NotFound),
     ] {
-        assert_eq!(code(copy(&it, "copy", &source, (64, 0)).await), expected, "{source:?}");
+        assert_eq!(code(copy(&service, "copy", &source, (64, 0)).await), expected, "{source:?}");
     }
     for source in [of_snapshot(&taken.snapshot_id), of_volume(&volume.volume_id)] {
         for range in [(63, 0), (63, 63), (0, 63)] {
-            assert_eq!(code(copy(&it, "copy", &source, range).await), Code::OutOfRange);
+            assert_eq!(code(copy(&service, "copy", &source, range).await), Code::OutOfRange);
         }
         assert_eq!(fake.names(), ["data"]);
         for (range, mib) in [((0, 0), 64), ((0, 4096), 64), ((64, 64), 64), ((65, 0), 65)] {
-            let made = copy(&it, "copy", &source, range).await.expect("it is made");
+            let made = copy(&service, "copy", &source, range).await.expect("it is made");
             assert_eq!(made.capacity_bytes, mib * MIB, "{range:?}");
-            delete(&it, &made).await;
+            delete(&service, &made).await;
         }
     }
 }
 
 #[tokio::test]
 async fn unpublishing_deletes_that_hosts_replay_copy_and_no_namesake() {
-    let (fake, it) = controller().await;
-    let id = create(&it, "data").await.volume_id;
+    let (fake, service) = controller().await;
+    let id = create(&service, "data").await.volume_id;
     let source = of_volume(&id);
     for (host, source) in [("node-1", &source), ("node-2", &source), ("node-3", &None)] {
         // The driver maps this name as it does that of a copy.
-        copy(&it, &format!("replay {id} {host}"), source, (64, 0)).await.expect("it is made");
+        copy(&service, &format!("replay {id} {host}"), source, (64, 0)).await.expect("it is made");
     }
     let name = |host| ballast_csi_shim::names::replay_copy(&id, host);
     let all = fake.names();
@@ -316,8 +325,8 @@ async fn unpublishing_deletes_that_hosts_replay_copy_and_no_namesake() {
     for host in ["node-1", "node-3"] {
         let (volume_id, node_id) = (id.clone(), host.to_owned());
         let end = ControllerUnpublishVolumeRequest { volume_id, node_id, ..Default::default() };
-        it.controller_unpublish_volume(request(end)).await.expect("it is unpublished");
+        service.controller_unpublish_volume(request(end)).await.expect("it is unpublished");
     }
-    let kept: Vec<String> = all.into_iter().filter(|it| *it != name("node-1")).collect();
+    let kept: Vec<String> = all.into_iter().filter(|copy| *copy != name("node-1")).collect();
     assert_eq!(fake.names(), kept);
 }

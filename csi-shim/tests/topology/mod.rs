@@ -65,14 +65,15 @@ fn terms(hosts: &[&str]) -> Vec<Topology> {
 
 fn claim(name: &str, class: &str, hosts: &[&str]) -> CreateVolumeRequest {
     let about = [("name", class), ("namespace", "default")];
-    let about = about.map(|(key, it)| (format!("csi.storage.k8s.io/pvc/{key}"), it.to_owned()));
+    let about =
+        about.map(|(key, value)| (format!("csi.storage.k8s.io/pvc/{key}"), value.to_owned()));
     let requirement = TopologyRequirement { requisite: terms(hosts), preferred: terms(hosts) };
     let accessibility_requirements = Some(requirement);
     CreateVolumeRequest { parameters: about.into(), accessibility_requirements, ..wanted(name) }
 }
 
-async fn affinity(controller: &ControllerService, it: CreateVolumeRequest) -> Vec<Topology> {
-    let answer = controller.create_volume(request(it)).await.expect("created");
+async fn affinity(controller: &ControllerService, call: CreateVolumeRequest) -> Vec<Topology> {
+    let answer = controller.create_volume(request(call)).await.expect("created");
     answer.into_inner().volume.expect("a volume").accessible_topology
 }
 

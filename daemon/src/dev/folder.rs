@@ -359,7 +359,7 @@ fn issue_certificates(folder: &Folder, cluster: &Description) -> Result<(), Cert
     Ok(())
 }
 
-/// Makes the directory with the wrapping key, and the nodes' links to it, as far as they are missing.
+/// Makes the wrapping key's directory and the nodes' links to it, where they are missing.
 fn share_key(folder: &Folder, cluster: &Description) -> Result<(), DaemonError> {
     let keys = folder.path().join("keys");
     if !keys.exists() {
