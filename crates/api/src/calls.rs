@@ -218,6 +218,8 @@ calls! {
 
 calls! {
     SurveysClient:
+    /// What a request would be answered.
+    preview(PreviewRequest) -> PreviewResponse;
 }
 
 calls! {

@@ -10,6 +10,7 @@ mod calls;
 pub mod client;
 mod connector;
 mod endpoints;
+pub mod json;
 pub use ballast_block::names;
 mod probe;
 mod rebuild;

@@ -339,7 +339,7 @@ impl World {
     }
 }
 
-type Answer<A> = Result<Response<A>, Status>;
+pub type Answer<A> = Result<Response<A>, Status>;
 
 #[tonic::async_trait]
 impl Admin for Fixture {

@@ -2,7 +2,9 @@
 
 mod failover;
 mod fixture;
+mod json;
 mod lease;
+mod replicas;
 mod snapshots;
 mod verified;
 
@@ -43,15 +45,21 @@ fn failed(node: &Node, line: &str, code: i32) -> String {
     run.err
 }
 
-/// Compares with `golden/NAME`, or rewrites it if BALLAST_UPDATE_GOLDEN is set. Review the diff
-/// before committing: JSON must only gain fields.
+/// Compares with `golden/NAME`: text exactly, while JSON may have gained fields. A golden JSON file
+/// records what was released, so BALLAST_UPDATE_GOLDEN only rewrites text.
 fn assert_golden(name: &str, text: &str) {
     let path = format!("{}/tests/ballastctl/golden/{name}", env!("CARGO_MANIFEST_DIR"));
-    if std::env::var_os("BALLAST_UPDATE_GOLDEN").is_some() {
+    let is_json = name.ends_with(".json");
+    if !is_json && std::env::var_os("BALLAST_UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, text).expect("the folder is there");
     }
     let golden = std::fs::read_to_string(&path).expect("the golden file is there");
-    assert_eq!(golden, text, "{name}");
+    if is_json {
+        let [printed, golden] = [text, &golden].map(|json| serde_json::from_str(json).expect(name));
+        json::assert_contains(&printed, &golden, name);
+    } else {
+        assert_eq!(golden, text, "{name}");
+    }
 }
 
 #[test]
@@ -309,6 +317,13 @@ fn help_has_examples() {
     let help = done(&node, "--help");
     assert!(help.contains("ballastctl volume create db --size 100GiB"), "{help}");
     assert!(help.contains("BALLAST_ENDPOINT"), "{help}");
+}
+
+#[test]
+fn help_lists_the_global_options_after_those_of_the_command() {
+    let help = done(&Node::start(), "volume set --help");
+    let words = ["--replicas <", "--wait\n", "--iops <", "Global options:", "--endpoint <"];
+    assert!(words.map(|word| help.find(word).expect(word)).is_sorted(), "{help}");
 }
 
 #[test]

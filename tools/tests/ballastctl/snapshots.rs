@@ -5,7 +5,7 @@ use ballast_api::v1::admin_server::Admin;
 use ballast_api::v1::volume_source::Source;
 use tonic::{Request, Response, Status};
 
-use crate::fixture::Node;
+use crate::fixture::{Answer, Node};
 use crate::{assert_golden, done, failed};
 
 const GIB: u64 = 1 << 30;
@@ -91,8 +91,6 @@ fn clone_of(source: Source) -> Result<v1::Volume, Status> {
         ..db()
     })
 }
-
-type Answer<A> = Result<Response<A>, Status>;
 
 #[tonic::async_trait]
 impl Admin for Fixed {

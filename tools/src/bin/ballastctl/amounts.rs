@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ballast_block::attributes::{Attribute, AttributeError, parse_time};
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
 use ballast_block::show::UNITS;
@@ -47,20 +48,20 @@ fn meant(number: &str) -> String {
     }
 }
 
-/// Seconds, or a whole number with `s`, `m` or `h`.
-pub fn parse_seconds(text: &str) -> Result<Duration, String> {
-    let (number, unit) =
-        text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let scale = match unit.trim() {
-        "" | "s" => 1,
-        "m" | "min" => 60,
-        "h" => 3600,
-        _ => 0,
-    };
-    match number.parse::<u32>().map(|count| u64::from(count) * scale) {
-        Ok(seconds @ 1..=86_400) => Ok(Duration::from_secs(seconds)),
-        _ => Err("give whole seconds, 1 to 86400, or such as 30s, 5m or 1h".to_owned()),
+/// A time of up to a day. Unlike in an attribute, a bare number is allowed, and means seconds.
+pub fn parse_seconds(text: &str) -> Result<Duration, &'static str> {
+    let text = text.trim_end().replace("min", "m");
+    match text.parse().ok().or_else(|| parse_time(&text)) {
+        Some(seconds @ 1..=86_400) => Ok(Duration::from_secs(seconds)),
+        _ => Err("give whole seconds, 1 to 86400, or such as 30s, 5m or 1h"),
     }
+}
+
+/// The parser of an attribute's flag, which returns the value as the cluster writes it.
+pub fn attribute_parser(
+    attribute: Attribute,
+) -> impl Fn(&str) -> Result<String, AttributeError> + Clone {
+    move |text| attribute.parse(text).map(|value| attribute.text(value))
 }
 
 #[cfg(test)]
@@ -84,5 +85,9 @@ mod tests {
         let seconds = |text| parse_seconds(text).ok().map(|time| time.as_secs());
         assert_eq!(["30", "30s", "5m", "1h"].map(seconds), [30, 30, 300, 3600].map(Some));
         assert_eq!(["0", "s", "30ms", "25h", "-1"].map(seconds), [None; 5]);
+        assert_eq!(
+            ["5min", "5 m", "1h30m", "5M"].map(seconds),
+            [Some(300), Some(300), Some(5400), None]
+        );
     }
 }

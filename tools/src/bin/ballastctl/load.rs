@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ballast_api::v1;
 use serde::Serialize;
 
-use crate::names::node_name;
+use crate::output::node_name;
 
 /// A pool holds a volume back if, on average, this many of its requests wait there.
 const WAITING_MIN: f64 = 0.5;

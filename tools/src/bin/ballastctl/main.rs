@@ -4,99 +4,67 @@
 //! decisions. Exit code 0 = done, 1 = refused or no response, 2 = wrong usage. The result goes to
 //! standard output, everything else to standard error.
 
-mod accept_loss;
 mod amounts;
-mod attributes;
-mod backups;
-mod bundle;
-mod certificates;
-mod cli;
-mod confirm;
-mod connect;
-mod create;
-mod diff;
-mod explain;
-mod find;
-mod history;
-mod jobs;
-mod keys;
-mod kinds;
-mod leases;
-mod line;
+mod commands;
+mod context;
+mod failure;
 mod load;
-mod manifest;
-mod map;
-mod names;
-mod nodes;
-mod notices;
+mod lookup;
 mod once;
-mod plain_data;
-mod plan;
-mod record;
-mod render;
-mod replicas;
-mod rewrites;
-mod run;
-mod schedules;
-mod security;
-mod snapshot_groups;
-mod snapshots;
-mod standby;
-mod stops;
-mod top;
-mod trash;
+mod output;
+mod prompt;
 mod ui;
-mod verify;
+mod wait;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+use ballast_api::Client;
+use ballast_secure::Certificates;
 use clap::Parser;
-use tonic::Code;
 
-use crate::cli::Cli;
-use crate::run::Failure;
+use crate::commands::{Cli, Command};
+use crate::context::Context;
+use crate::failure::Failure;
 
 fn main() -> ExitCode {
     if let Some(ended) = ballast_attach::map::run_as_helper() {
         return ended;
     }
     let mut cli = Cli::parse();
-    cli.endpoint.retain(|endpoint| !endpoint.trim().is_empty());
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return fail(&Failure::Runtime(error)),
+    cli.options.endpoint.retain(|endpoint| !endpoint.trim().is_empty());
+    let outcome = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime.block_on(run(&cli)),
+        Err(error) => Err(Failure::Runtime(error)),
     };
-    match runtime.block_on(run::run(&cli)) {
-        Ok(answer) => print(&answer),
-        Err(Failure::Refused(it)) if cli.endpoint.is_empty() && it.code() == Code::Unavailable => {
-            fail(&Failure::NotHere(it))
-        }
-        Err(failure) => fail(&failure),
-    }
-}
-
-fn print(answer: &str) -> ExitCode {
-    let mut out = io::stdout().lock();
-    match out.write_all(answer.as_bytes()).and_then(|()| out.flush()) {
-        Ok(()) => ExitCode::SUCCESS,
-        // `ballastctl volume list | head` closes its end: that is not a failure.
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
-        Err(error) => fail(&Failure::Output(error)),
-    }
-}
-
-fn fail(failure: &Failure) -> ExitCode {
-    if let Failure::NotWell { answer, .. }
-    | Failure::Damaged { answer, .. }
-    | Failure::Needed(answer)
-    | Failure::Degraded(answer)
-    | Failure::Unavailable(answer) = failure
-    {
+    let failure = match outcome.and_then(|answer| output::print(&answer)) {
+        Ok(_) => return ExitCode::SUCCESS,
+        Err(failure) => failure,
+    };
+    if let Failure::Found { output, .. } = &failure {
         // The failure decides the exit code.
-        let _ = print(answer);
+        let _ = output::print(output);
     }
+    let hint = match failure.is_unavailable() && cli.options.endpoint.is_empty() {
+        true => "; to ask other nodes, give --endpoint or set BALLAST_ENDPOINT",
+        false => "",
+    };
     // Nothing is left to be done if standard error is closed as well.
-    let _ = writeln!(io::stderr(), "error: {failure}");
+    let _ = writeln!(io::stderr(), "error: {failure}{hint}");
     ExitCode::from(failure.exit_code())
+}
+
+/// Does what the command line says, and returns what to print.
+async fn run(Cli { options, command }: &Cli) -> Result<String, Failure> {
+    let directory = options.tls_dir.as_deref().filter(|_| !command.makes_certificates());
+    let certificates = directory.map(Certificates::open).transpose()?;
+    // `ui` and `top` may run for longer than a certificate lasts.
+    ballast_attach::tls::follow_renewals(certificates.as_ref());
+    let client = Client::with_certificates(options.endpoints(), certificates)?;
+    command.confirm()?;
+    let client = client.with_reason(options.why.as_deref().unwrap_or_default());
+    match command {
+        Command::Ui(flags) => ui::serve(client, options.timeout, flags).await,
+        _ => command.run(&Context::start(options, &client)).await,
+    }
 }

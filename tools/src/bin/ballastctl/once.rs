@@ -4,10 +4,15 @@
 //! command also looks up what had the name before it began.
 
 use ballast_api::{Client, v1};
-use ballast_cluster::SnapshotRefusal;
+use ballast_block::VolumeId;
 use tonic::{Code, Status};
 
-use crate::backups::request_id;
+/// An id by which the cluster recognises a request that is repeated at another node.
+pub fn request_id() -> String {
+    let mut random = [0; 16];
+    aws_lc_rs::rand::fill(&mut random).expect("the kernel has random numbers");
+    VolumeId::from_random(random).to_string()
+}
 
 /// What a command makes.
 #[derive(Clone, Copy)]
@@ -22,8 +27,8 @@ pub enum Kind {
 pub struct Once {
     /// For all tries of the request; empty if whatever has the name will do.
     pub request_id: String,
-    /// The id of what had the name before, and the refusal for it.
-    older: Option<(String, SnapshotRefusal)>,
+    /// The id of what had the name before, and the error message for it.
+    older: Option<(String, String)>,
 }
 
 impl Once {
@@ -58,22 +63,23 @@ impl Once {
             Err(status) if status.code() == Code::NotFound => None,
             found => found?,
         };
-        let refusal = SnapshotRefusal::MadeEarlier { kind, name: name.to_owned() };
-        Ok(Self { request_id: request_id(), older: older.map(|id| (id, refusal)) })
+        let message = format!(
+            "{kind} {name:?} exists, and is older than this command: delete it, use another name, or \
+             accept it as it is with `--if-absent`"
+        );
+        Ok(Self { request_id: request_id(), older: older.map(|id| (id, message)) })
     }
 
-    /// Refuses an answer with the `id` of something older. Returns whether it `existed` before the
+    /// Rejects an answer with the `id` of something older. Returns whether it `existed` before the
     /// command: a node also says that of what an earlier try has made.
     pub fn judge(&self, id: &str, existed: bool) -> Result<bool, Status> {
         match &self.older {
-            Some((older, refusal)) if older == id => {
-                Err(Status::already_exists(refusal.to_string()))
-            }
+            Some((older, message)) if older == id => Err(Status::already_exists(message)),
             _ => Ok(existed && self.request_id.is_empty()),
         }
     }
 
-    /// Says how to go on after a request whose outcome is unknown.
+    /// Says how to continue after a request whose outcome is unknown.
     pub fn explain(&self, status: Status) -> Status {
         if status.code() != Code::Unavailable || self.request_id.is_empty() || self.older.is_some()
         {

@@ -7,8 +7,8 @@ use std::cell::RefCell;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, digest};
-use hyper::header::{COOKIE, HOST, HeaderMap, ORIGIN};
-use hyper::{Method, Request};
+use axum::http::header::{COOKIE, HOST, HeaderMap, ORIGIN};
+use axum::http::{Method, Request};
 use thiserror::Error;
 
 use super::limits::SECRET_BYTES;
@@ -29,17 +29,17 @@ pub enum Denial {
 
 /// A request that is let in.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Entry<'a> {
+pub enum Entry {
     /// It has used the token up, and gets this `Set-Cookie`.
     First(String),
-    /// It has the cookie, and asks for this page.
-    Known(&'a str),
+    /// It has the cookie.
+    Known,
 }
 
 pub struct Access {
     port: u16,
     /// What all paths begin with, from slash to slash.
-    root: String,
+    pub root: String,
     session: String,
     token: RefCell<String>,
 }
@@ -76,11 +76,13 @@ impl Access {
         format!("http://127.0.0.1:{}{}?token={}", self.port, self.root, self.token.borrow())
     }
 
-    pub fn check<'a, B>(&self, request: &'a Request<B>) -> Result<Entry<'a>, Denial> {
+    pub fn check<B>(&self, request: &Request<B>) -> Result<Entry, Denial> {
         self.check_site(request.method(), request.headers())?;
-        let page = request.uri().path().strip_prefix(&self.root).ok_or(Denial::Token)?;
+        if !request.uri().path().starts_with(&self.root) {
+            return Err(Denial::Token);
+        }
         let Self { session, root, .. } = self;
-        let query = Query::parse(request.uri().query().unwrap_or_default().as_bytes());
+        let query = Query::of(request.uri());
         // Also in a browser that is in already: its history must not keep a token that works.
         if request.method() == Method::GET && is_same(query.get("token"), &self.token.borrow()) {
             self.token.replace(new_token());
@@ -93,7 +95,7 @@ impl Access {
             .flat_map(|header| header.split(';'))
             .filter_map(|cookie| cookie.split_once('='));
         match cookies.any(|(name, value)| name.trim() == COOKIE_NAME && is_same(value, session)) {
-            true => Ok(Entry::Known(page)),
+            true => Ok(Entry::Known),
             false => Err(Denial::Token),
         }
     }

@@ -8,9 +8,8 @@ use clap::Parser;
 
 use super::query::Query;
 use super::survey::Survey;
-use crate::cli::Cli;
-use crate::record::Volume;
-use crate::run::Failure;
+use crate::commands::Cli;
+use crate::failure::{Failure, required};
 
 pub struct Action {
     /// In links.
@@ -169,7 +168,7 @@ const ALL: &[Action] = &[
 /// What a link names by its id, as the cluster has it now.
 #[derive(Default)]
 pub struct Subject {
-    pub volume: Option<Volume>,
+    pub volume: Option<v1::Volume>,
     /// A host without a lease has that volume open for writing.
     pub has_unleased_writer: bool,
     pub snapshot: Option<v1::Snapshot>,
@@ -219,7 +218,7 @@ impl Action {
                 let request =
                     v1::GetSnapshotRequest { snapshot: volume, fresh: true, with_space: false };
                 let found = client.get_snapshot(request).await?.snapshot;
-                let found = found.ok_or(Failure::AnswerIncomplete("snapshot"))?;
+                let found = required(found, "snapshot")?;
                 volume = found.volume_id.clone();
                 subject.snapshot = Some(found);
             }
@@ -227,8 +226,8 @@ impl Action {
         if self.words.contains("VOLUME") {
             let found = client.get_volume(v1::GetVolumeRequest { volume, fresh: true }).await?;
             subject.has_unleased_writer = found.writers.iter().any(|writer| writer.epoch == 0);
-            let found = Volume::from(found.volume.ok_or(Failure::AnswerIncomplete("volume"))?);
-            if found.phase == "deleting" {
+            let found = required(found.volume, "volume")?;
+            if found.phase() == v1::VolumePhase::Deleting {
                 return Err(
                     tonic::Status::not_found(format!("volume {} is deleted", found.name)).into()
                 );
@@ -302,8 +301,8 @@ mod tests {
         let action = ALL.iter().find(|action| action.key == key).unwrap();
         let snapshot = v1::Snapshot { name: "s".into(), id: "s-id".into(), ..Default::default() };
         let snapshot = (action.about == About::Snapshot).then_some(snapshot);
-        let subject = Subject { volume: Some(volume.into()), snapshot, ..Subject::default() };
-        action.command(&subject, &Query::parse(form.as_bytes())).map(|command| command.1)
+        let subject = Subject { volume: Some(volume), snapshot, ..Subject::default() };
+        action.command(&subject, &Query::parse(form)).map(|command| command.1)
     }
 
     #[test]

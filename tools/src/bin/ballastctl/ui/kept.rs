@@ -11,8 +11,7 @@ use tonic::Status;
 use super::limits::{CURRENT_MS_MAX, PAUSE_MS_MIN, PULSE, ROWS_MAX};
 use super::pace::now_ms;
 use super::watch::Seen;
-use crate::record::Volume;
-use crate::run::Failure;
+use crate::failure::Failure;
 
 /// How long an unchanged list of snapshots or backups is shown again, in ms. A store charges for
 /// each.
@@ -150,7 +149,7 @@ impl Details {
                 let clones = found.iter().flat_map(|snapshot| &snapshot.clones).take(ROWS_MAX);
                 let clones = clones.filter_map(|name| survey.volume(name));
                 let has_more =
-                    |volume: &&Volume| volume.snapshots > 0 || survey.is_source(&volume.id);
+                    |volume: &&v1::Volume| volume.snapshots > 0 || survey.is_source(&volume.id);
                 ids.extend(clones.filter(has_more).map(|volume| volume.id.clone()));
                 all.insert(volume, found);
                 ids.retain(|id| !all.contains_key(id));

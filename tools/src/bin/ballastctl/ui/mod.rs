@@ -1,4 +1,4 @@
-//! `ballastctl ui`: serves a page on loopback, with the caller's own certificate
+//! `ballastctl ui`: serves the web UI on loopback, with the caller's own certificate
 //! (docs/decisions/0049-page.md).
 //!
 //! `watch` asks the cluster, and `views` shows what it has said; neither judges health. An action
@@ -22,13 +22,12 @@ use std::io::{self, Read, Write};
 use std::net::Ipv4Addr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ballast_api::Client;
-use clap::Args;
 use hyper::server::conn::http1;
-use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use thiserror::Error;
+use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::{LocalSet, spawn_local};
@@ -36,37 +35,8 @@ use tokio::task::{LocalSet, spawn_local};
 use self::access::Access;
 use self::limits::{CONNECTIONS_MAX, HEAD_BYTES_MAX, HEAD_WAIT_MAX, SECRET_BYTES};
 use self::watch::Watch;
-use crate::cli::Cli;
-use crate::run::Failure;
-
-const HELP: &str = "\
-Prints a link that works once. The page may do what you may, and asks only the nodes that you name:
-name several, and it goes on when one dies.
-
-Example:
-  ballastctl ui --endpoint 10.0.0.1,10.0.0.2,10.0.0.3";
-
-/// `ballastctl ui`
-#[derive(Debug, Args)]
-#[command(after_help = HELP)]
-pub struct Ui {
-    /// The port on 127.0.0.1; without this, any that is free
-    #[arg(long, default_value_t = 0, hide_default_value = true)]
-    port: u16,
-    /// For `kubectl ballast ui`: take the browser's secret from standard input, and end with that
-    /// input, or when the node does not answer
-    #[arg(long, hide = true)]
-    secret_from_stdin: bool,
-}
-
-/// Why the page is not served.
-#[derive(Debug, Error)]
-pub enum UiFailure {
-    #[error("port {0} of 127.0.0.1 can't be used ({1}): give another with --port")]
-    Port(u16, #[source] io::Error),
-    #[error("standard input has no secret of {SECRET_BYTES} bytes ({0}): update kubectl-ballast")]
-    Secret(#[source] io::Error),
-}
+use crate::commands::UiFlags;
+use crate::failure::Failure;
 
 /// What all requests share.
 struct Site {
@@ -78,37 +48,47 @@ struct Site {
 }
 
 /// Serves until the process is ended.
-pub async fn serve(cli: &Cli, client: Client, it: &Ui) -> Result<String, Failure> {
-    let secret = if it.secret_from_stdin { secret_from_stdin()? } else { access::random() };
-    let no_port = |error| UiFailure::Port(it.port, error);
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, it.port)).await.map_err(no_port)?;
+pub async fn serve(client: Client, timeout: Duration, flags: &UiFlags) -> Result<String, Failure> {
+    let secret = if flags.secret_from_stdin { secret_from_stdin()? } else { access::random() };
+    let no_port = |error| {
+        let port = flags.port;
+        Failure::Failed(format!(
+            "port {port} of 127.0.0.1 can't be used ({error}): give another with --port"
+        ))
+    };
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, flags.port)).await.map_err(no_port)?;
     let access = Access::new(listener.local_addr().map_err(no_port)?.port(), &secret);
-    let watch = Watch::begin(&client, cli.timeout).await?;
+    let watch = Watch::begin(&client, timeout).await?;
     let (details, runs) = Default::default();
     let site = Rc::new(Site { access, client, watch, details, runs });
     say(&format!(
         "Open this link in a browser. It works once, and Ctrl-C ends the page.\n\n  {}\n",
         site.access.link()
     ));
-    let both = futures_util::future::join(site.watch.run(), accept(listener, &site));
+    let both =
+        futures_util::future::join(site.watch.run(), accept(listener, routes::router(&site)));
     let until_it_fails = async {
         tokio::select! {
             (never, _) = both => match never {},
             // The plugin then tries another node's pod.
-            status = site.watch.failure(), if it.secret_from_stdin => Err(status.into()),
+            status = site.watch.failure(), if flags.secret_from_stdin => Err(status.into()),
         }
     };
     LocalSet::new().run_until(until_it_fails).await
 }
 
-/// The page goes on without its terminal.
+/// The web UI continues without its terminal.
 fn say(text: &str) {
     let _ = writeln!(io::stdout(), "{text}");
 }
 
-fn secret_from_stdin() -> Result<[u8; SECRET_BYTES], UiFailure> {
+fn secret_from_stdin() -> Result<[u8; SECRET_BYTES], Failure> {
     let mut secret = [0; SECRET_BYTES];
-    io::stdin().read_exact(&mut secret).map_err(UiFailure::Secret)?;
+    io::stdin().read_exact(&mut secret).map_err(|error| {
+        Failure::Failed(format!(
+            "standard input has no secret of {SECRET_BYTES} bytes ({error}): update kubectl-ballast"
+        ))
+    })?;
     // Nothing else tells a process in a pod that its `kubectl exec` has ended.
     std::thread::spawn(|| {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
@@ -117,7 +97,8 @@ fn secret_from_stdin() -> Result<[u8; SECRET_BYTES], UiFailure> {
     Ok(secret)
 }
 
-async fn accept(listener: TcpListener, site: &Rc<Site>) -> ! {
+/// `axum::serve` has no limits on connections, nor on the size and time of a request's head.
+async fn accept(listener: TcpListener, router: axum::Router) -> ! {
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let slot = slots.clone().acquire_owned().await.expect("it is never closed");
@@ -126,14 +107,13 @@ async fn accept(listener: TcpListener, site: &Rc<Site>) -> ! {
             tokio::time::sleep(limits::PULSE).await;
             continue;
         };
-        let site = site.clone();
+        let service = TowerToHyperService::new(router.clone());
         spawn_local(async move {
-            let answer = async |request| Ok::<_, !>(routes::answer(&site, request).await);
             let mut server = http1::Builder::new();
             server.timer(TokioTimer::new()).header_read_timeout(HEAD_WAIT_MAX);
             server.max_buf_size(HEAD_BYTES_MAX);
             // A browser may hang up at any time.
-            let _ = server.serve_connection(TokioIo::new(stream), service_fn(answer)).await;
+            let _ = server.serve_connection(TokioIo::new(stream), service).await;
             drop(slot);
         });
     }

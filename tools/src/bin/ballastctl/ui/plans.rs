@@ -1,7 +1,12 @@
-//! What an action will do, in words, before it is confirmed. The cluster may still refuse it.
+//! What an action will do, in words, before it is confirmed.
+//!
+//! The sentences here only describe an action. Whether the cluster would reject it, and how long the
+//! trash would keep a volume, comes from the call `Preview`.
 
+use ballast_api::v1::change_replicas_request::Wish;
+use ballast_api::v1::preview_request::Request;
 use ballast_api::{Client, v1};
-use ballast_block::attributes::Attribute;
+use ballast_block::key::DEFAULT_KEY;
 use ballast_block::show::{show_seconds, show_size};
 use ballast_tools::time::show_time;
 
@@ -10,9 +15,10 @@ use super::limits::OVERVIEW_ROWS_MAX;
 use super::query::Query;
 use super::survey::Survey;
 use crate::amounts::parse_size;
-use crate::names::some_names;
-use crate::record::Volume;
-use crate::run::Failure;
+use crate::commands::volume::text;
+use crate::failure::Failure;
+
+const NO_PREVIEW: &str = "No preview is available, so the cluster may refuse this.";
 
 #[derive(Default)]
 pub struct Plan {
@@ -43,8 +49,13 @@ pub async fn plan(
     form: &Query,
 ) -> Result<Plan, Failure> {
     let (new, of) = (form.get("name"), subject.name().unwrap_or_default());
+    let preview = match request(action, subject, form) {
+        None => Ok(v1::PreviewResponse::default()),
+        request => client.preview(v1::PreviewRequest { request }).await,
+    };
+    let deletion = preview.as_ref().ok().and_then(|preview| preview.deleted.as_ref());
     let mut plan = match (action.key, &subject.volume, &subject.snapshot) {
-        ("delete", Some(volume), _) => delete(client, volume).await?,
+        ("delete", Some(volume), _) => delete(volume, deletion),
         ("roll-back", Some(volume), Some(snapshot)) => roll_back(volume, snapshot),
         ("clone" | "clone-snapshot", ..) => Plan::of([
             format!("Volume {new} is made with what {of} holds. Nothing is copied."),
@@ -61,22 +72,57 @@ pub async fn plan(
         (key, Some(volume), _) => of_volume(key, volume, form),
         (key, None, _) => of_node(client, key, of, form).await?,
     };
-    if survey.volume(new).is_some_and(|volume| volume.phase != "deleting")
+    if survey.volume(new).is_some_and(|volume| volume.phase() != v1::VolumePhase::Deleting)
         && action.key != "snapshot"
     {
         let warnings = vec![format!("There is a volume {new} already, so none is made.")];
         plan = Plan { warnings, ..Plan::default() };
     }
-    plan.warnings.extend(warnings(survey, (action, subject), form));
+    match preview {
+        Ok(preview) if preview.error.is_empty() => {}
+        Ok(preview) => {
+            plan.warnings.push(format!("The cluster would refuse this: {}", preview.error))
+        }
+        Err(_) => plan.warnings.push(NO_PREVIEW.to_owned()),
+    }
+    plan.warnings.extend(warnings((action, subject), form));
     Ok(plan)
 }
 
+/// The request that an action's command sends, if the cluster can preview it.
+fn request(action: &Action, subject: &Subject, form: &Query) -> Option<Request> {
+    let volume = subject.volume.as_ref().map_or_default(|volume| volume.id.clone());
+    Some(match action.key {
+        "create" => Request::CreateVolume(v1::CreateVolumeRequest {
+            name: form.get("name").to_owned(),
+            size_bytes: size(form),
+            replicas: replica_count(form),
+            encryption_key: if form.get("encrypted").is_empty() { "" } else { DEFAULT_KEY }
+                .to_owned(),
+            ..Default::default()
+        }),
+        "delete" => Request::DeleteVolume(v1::DeleteVolumeRequest { volume }),
+        "grow" => Request::ResizeVolume(v1::ResizeVolumeRequest { volume, size_bytes: size(form) }),
+        "roll-back" => Request::RollbackVolume(v1::RollbackVolumeRequest {
+            volume,
+            snapshot: subject.snapshot.as_ref()?.id.clone(),
+            ..Default::default()
+        }),
+        "replicas" => Request::ChangeReplicas(v1::ChangeReplicasRequest {
+            volume,
+            wish: Some(Wish::Count(replica_count(form))),
+            ..Default::default()
+        }),
+        _ => return None,
+    })
+}
+
 /// What holds for several actions.
-fn warnings(survey: &Survey, (action, subject): (&Action, &Subject), form: &Query) -> Vec<String> {
+fn warnings((action, subject): (&Action, &Subject), form: &Query) -> Vec<String> {
     let (volume, is_among) = (subject.volume.as_ref(), |keys: &[&str]| keys.contains(&action.key));
-    let (replicas, nodes) = (form.get("replicas").parse().unwrap_or(0), survey.nodes.len());
-    let claim = volume.and_then(|volume| volume.profile.claim.as_ref());
+    let claim = volume.and_then(v1::Volume::claim_name);
     let claim = claim.filter(|_| is_among(&["grow", "limits", "replicas", "delete"]));
+    let is_unavailable = |volume: &v1::Volume| volume.health() == v1::VolumeHealth::Unavailable;
     let all = [
         (subject.has_unleased_writer && is_among(&["delete", "roll-back"]))
             .then(|| "A host without a lease has it open for writing. Stop that first.".to_owned()),
@@ -86,13 +132,12 @@ fn warnings(survey: &Survey, (action, subject): (&Action, &Subject), form: &Quer
                  claim instead, if it still exists."
             )
         }),
-        volume.filter(|volume| volume.health == "unavailable" && action.key != "delete").map(|_| {
+        volume.filter(|volume| is_unavailable(volume) && action.key != "delete").map(|_| {
             "It is unavailable. What needs its data happens only when it is back.".to_owned()
         }),
-        (replicas == 1).then(|| {
+        (replica_count(form) == 1).then(|| {
             "With one replica, the loss of one disk is the loss of the volume.".to_owned()
         }),
-        (replicas > nodes).then(|| format!("That needs {replicas} nodes, and there are {nodes}.")),
         (!form.get("encrypted").is_empty()).then(|| {
             "Without its key it is lost. Keep a copy of the key: see docs/guide/security.md."
                 .to_owned()
@@ -106,8 +151,12 @@ fn size(form: &Query) -> u64 {
     parse_size(form.get("size")).unwrap_or_default()
 }
 
+fn replica_count(form: &Query) -> u32 {
+    form.get("replicas").parse().unwrap_or_default()
+}
+
 fn create(survey: &Survey, form: &Query) -> Plan {
-    let (name, replicas, counts) = (form.get("name"), form.get("replicas"), &survey.status.counts);
+    let (name, replicas, counts) = (form.get("name"), form.get("replicas"), survey.status.totals());
     let left = show_size(counts.capacity_bytes.saturating_sub(counts.used_bytes));
     Plan::of([
         format!(
@@ -118,16 +167,12 @@ fn create(survey: &Survey, form: &Query) -> Plan {
     ])
 }
 
-fn of_volume(key: &str, volume: &Volume, form: &Query) -> Plan {
+fn of_volume(key: &str, volume: &v1::Volume, form: &Query) -> Plan {
     let name = &volume.name;
     match key {
-        "grow" if size(form) <= volume.size_bytes => Plan {
-            warnings: vec![format!(
-                "Volume {name} has {}, and can only grow.",
-                show_size(volume.size_bytes)
-            )],
-            ..Plan::default()
-        },
+        "grow" if size(form) <= volume.size_bytes => {
+            Plan::of([format!("Volume {name} has {} already.", show_size(volume.size_bytes))])
+        }
         "grow" => Plan::of([
             format!(
                 "Volume {name} grows from {} to {}, while hosts go on. It can never shrink.",
@@ -147,26 +192,24 @@ fn of_volume(key: &str, volume: &Volume, form: &Query) -> Plan {
         "limits" => Plan::of([
             format!(
                 "Volume {name} has now: {}.",
-                volume.profile.limits().as_deref().unwrap_or("no limits")
+                text::limits(volume).as_deref().unwrap_or("no limits")
             ),
             "The new limits hold for each host within a second. Those not named stay.".to_owned(),
         ]),
-        "replicas" => replicas(volume, form.get("replicas").parse().unwrap_or_default()),
+        "replicas" => replicas(volume, replica_count(form)),
         _ => unreachable!("the action {key} has no plan"),
     }
 }
 
-fn replicas(volume: &Volume, wanted: u32) -> Plan {
-    let Volume { name, replicas, used_bytes, .. } = volume;
+fn replicas(volume: &v1::Volume, wanted: u32) -> Plan {
+    let v1::Volume { name, replicas, used_bytes, .. } = volume;
     let change =
         format!("The replicas of {name} go from {replicas} to {wanted}, while hosts go on.");
     match wanted.cmp(replicas) {
+        // The count may be higher by the time that the plan is confirmed.
         _ if volume.change.is_some() => Plan {
-            warnings: vec![format!(
-                "The replicas of {name} are changing. Wait for the end of that."
-            )],
             to_type: Some(name.clone()),
-            ..Plan::default()
+            ..Plan::of([format!("The replicas of {name} are changing. It is to have {wanted}.")])
         },
         std::cmp::Ordering::Equal => {
             Plan::of([format!("Volume {name} has that many. Nothing changes.")])
@@ -185,42 +228,30 @@ fn replicas(volume: &Volume, wanted: u32) -> Plan {
     }
 }
 
-fn in_use(volume: &Volume) -> Vec<String> {
-    let hosts = Vec::from_iter(volume.leases.iter().map(|lease| lease.host.clone()));
-    let is_standby = volume.backups.as_ref().is_some_and(|backups| backups.standby.is_some());
-    let text = format!(
-        "It is attached to {}. The cluster refuses until it is detached.",
-        some_names(&hosts)
-    );
-    Vec::from_iter((!hosts.is_empty() && !is_standby).then_some(text))
-}
-
-async fn delete(client: &Client, volume: &Volume) -> Result<Plan, Failure> {
-    let request = v1::ListVolumesRequest { page_size: 1, page_token: String::new() };
-    let of_all = client.list_trash(request).await?.keep_deleted_seconds;
-    let own = volume.profile.attributes.get(Attribute::KeepDeleted.name());
-    let own = own.and_then(|text| Attribute::KeepDeleted.parse(text).ok()?).unwrap_or(0);
+fn delete(volume: &v1::Volume, preview: Option<&v1::DeleteVolumeResponse>) -> Plan {
     let name = &volume.name;
-    let kept_seconds = if volume.phase == "ready" { own.max(of_all) } else { 0 };
-    let mut plan = Plan::of([match kept_seconds {
-        0 => {
+    let fate = match preview.map(|deletion| deletion.kept_seconds) {
+        None => {
+            format!("Volume {name} and its data are deleted, for good unless the trash keeps it.")
+        }
+        Some(0) => {
             format!("Volume {name} and its data are deleted for good. The trash does not keep it.")
         }
-        seconds => {
+        Some(seconds) => {
             format!("Volume {name} is deleted. The trash keeps it for {}.", show_seconds(seconds))
         }
-    }]);
-    plan.steps.push("Its snapshots, clones and backups stay.".to_owned());
-    Ok(Plan { warnings: in_use(volume), to_type: Some(name.clone()), ..plan })
+    };
+    let plan = Plan::of([fate, "Its snapshots, clones and backups stay.".to_owned()]);
+    Plan { to_type: Some(name.clone()), ..plan }
 }
 
-fn roll_back(volume: &Volume, snapshot: &v1::Snapshot) -> Plan {
+fn roll_back(volume: &v1::Volume, snapshot: &v1::Snapshot) -> Plan {
     let (name, time) = (&volume.name, show_time(snapshot.created_at_ms));
     let plan = Plan::of([
         format!("Volume {name} gets what it held at {time}, from snapshot {}.", snapshot.name),
         "No host can use it meanwhile. What it holds now is kept as a new snapshot.".to_owned(),
     ]);
-    Plan { warnings: in_use(volume), to_type: Some(name.clone()), ..plan }
+    Plan { to_type: Some(name.clone()), ..plan }
 }
 
 async fn of_node(client: &Client, key: &str, node: &str, form: &Query) -> Result<Plan, Failure> {

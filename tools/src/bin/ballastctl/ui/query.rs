@@ -2,12 +2,21 @@
 
 use std::collections::BTreeMap;
 
-#[derive(Clone, Debug, Default)]
+use axum::http::Uri;
+use serde::Deserialize;
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(transparent)]
 pub struct Query(BTreeMap<String, String>);
 
 impl Query {
-    pub fn parse(encoded: &[u8]) -> Self {
-        Self(form_urlencoded::parse(encoded).into_owned().collect())
+    pub fn of(uri: &Uri) -> Self {
+        axum::extract::Query::try_from_uri(uri).map_or_default(|query| query.0)
+    }
+
+    #[cfg(test)]
+    pub fn parse(encoded: &str) -> Self {
+        Self::of(&format!("/?{encoded}").parse().unwrap())
     }
 
     /// Without the spaces that pasting brings; empty if it is missing.

@@ -1,20 +1,23 @@
-//! Turns a request into a page, with the headers that every answer has.
+//! The web UI's routes, behind the access check and with the headers that every answer has.
 
+use std::future::poll_fn;
 use std::rc::Rc;
 
-use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, HeaderValue, LOCATION, SET_COOKIE};
-use hyper::{Method, Request, Response, StatusCode};
+use axum::extract::{DefaultBodyLimit, FromRequest, Request, State};
+use axum::http::header::{CONTENT_TYPE, SET_COOKIE};
+use axum::http::{HeaderValue, StatusCode, Uri};
+use axum::middleware::{self, Next};
+use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::routing::{MethodRouter, get};
+use axum::{Form, Router};
+use send_wrapper::SendWrapper;
 
 use super::access::Entry;
 use super::limits::{FORM_BYTES_MAX, HEAD_WAIT_MAX};
 use super::query::Query;
-use super::views::{self, View, action};
+use super::views::{self, View, action, backups, nodes, overview, volume, volumes};
+use super::watch::Seen;
 use super::{Site, say};
-
-const HTML: &str = "text/html; charset=utf-8";
-const TEXT: &str = "text/plain; charset=utf-8";
 
 const HEADERS: [(&str, &str); 6] = [
     (
@@ -36,19 +39,52 @@ const ASSETS: [(&str, &str, &str); 3] = [
     ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
 ];
 
-pub(super) async fn answer(site: &Rc<Site>, request: Request<Incoming>) -> Response<String> {
-    let query = Query::parse(request.uri().query().unwrap_or_default().as_bytes());
-    let mut response = match (site.access.check(&request), request.method()) {
-        (Err(denial), _) => plain(StatusCode::FORBIDDEN, TEXT, format!("{denial}\n")),
-        (Ok(Entry::First(cookie)), _) => {
+/// axum asks for `Send`, although the web UI runs on one thread. The wrapper checks that it does.
+type Shared = SendWrapper<Rc<Site>>;
+
+/// The same for a handler's future.
+fn on_this_thread<T>(future: impl Future<Output = T>) -> impl Future<Output = T> + Send {
+    let mut future = SendWrapper::new(Box::pin(future));
+    poll_fn(move |context| future.as_mut().poll(context))
+}
+
+pub(super) fn router(site: &Rc<Site>) -> Router {
+    let pages = [
+        ("", get(async || Redirect::to("overview"))),
+        ("overview", page(async |_, seen, _| overview::view(seen))),
+        ("nodes", page(async |_, seen, _| nodes::view(seen))),
+        ("volumes", page(async |_, seen, query| volumes::view(seen, query))),
+        ("volume", page(async |site, seen, query| volume::view(site, seen, query.get("id")).await)),
+        ("backups", page(async |_, seen, _| backups::view(seen))),
+        ("repository", page(backups::repository)),
+        ("action", page(action::view).post(|site, form| on_this_thread(confirm(site, form)))),
+        ("run", get(|site, uri| on_this_thread(outcome(site, uri)))),
+    ];
+    let assets = ASSETS.map(|(name, kind, text)| (name, get(([(CONTENT_TYPE, kind)], text))));
+    let mut routes = Router::new();
+    for (name, route) in pages.into_iter().chain(assets) {
+        routes = routes.route(&format!("{}{name}", site.access.root), route);
+    }
+    let site = SendWrapper::new(site.clone());
+    let use_get = async || (StatusCode::METHOD_NOT_ALLOWED, "Use GET.\n");
+    let routes = routes
+        .method_not_allowed_fallback(use_get)
+        .fallback(page(async |_, _, _| View::missing("There is no such page.")).fallback(use_get))
+        .layer(DefaultBodyLimit::max(FORM_BYTES_MAX))
+        .with_state(site.clone());
+    // The check comes before the routing, so that a stranger learns nothing about the paths.
+    Router::new().fallback_service(routes).layer(middleware::from_fn_with_state(site, guard))
+}
+
+async fn guard(State(site): State<Shared>, request: Request, next: Next) -> Response {
+    let entry = site.access.check(&request);
+    let mut response = match entry {
+        Err(denial) => (StatusCode::FORBIDDEN, format!("{denial}\n")).into_response(),
+        Ok(Entry::First(cookie)) => {
             say(&format!("The link was used. For another browser:\n\n  {}\n", site.access.link()));
-            let mut response = go_to("overview");
-            response.headers_mut().insert(SET_COOKIE, header(&cookie));
-            response
+            ([(SET_COOKIE, cookie)], Redirect::to("overview")).into_response()
         }
-        (Ok(Entry::Known(page)), &Method::GET) => get(site, page, &query).await,
-        (Ok(Entry::Known("action")), &Method::POST) => post(site, request.into_body()).await,
-        (Ok(_), _) => plain(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Use GET.\n".to_owned()),
+        Ok(Entry::Known) => next.run(request).await,
     };
     for (name, value) in HEADERS {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
@@ -56,62 +92,52 @@ pub(super) async fn answer(site: &Rc<Site>, request: Request<Incoming>) -> Respo
     response
 }
 
-async fn get(site: &Site, page: &str, query: &Query) -> Response<String> {
-    if let Some((_, kind, text)) = ASSETS.iter().find(|(name, ..)| *name == page) {
-        return plain(StatusCode::OK, kind, (*text).to_owned());
-    }
-    if page.is_empty() {
-        return go_to("overview");
-    }
-    let looked = site.watch.look().await;
-    let view = match (page, &looked) {
-        // What an action has come to is no less true while no node answers.
-        ("run", _) => action::run(site.runs.get(query.get("id")).as_deref()),
-        (_, Err(silence)) => views::silence(silence),
-        ("overview", Ok(seen)) => views::overview::view(seen),
-        ("nodes", Ok(seen)) => views::nodes::view(seen),
-        ("volumes", Ok(seen)) => views::volumes::view(seen, query),
-        ("volume", Ok(seen)) => views::volume::view(site, seen, query.get("id")).await,
-        ("backups", Ok(seen)) => views::backups::view(seen),
-        ("repository", Ok(seen)) => views::backups::repository(site, seen, query).await,
-        ("action", Ok(seen)) => action::view(site, seen, query).await,
-        _ => View::missing("There is no such page."),
-    };
-    plain(view.status, HTML, views::frame(page, &view, looked.as_deref().ok()).into_string())
+/// The route of a view of the cluster. While no node answers, the page says only that.
+fn page(
+    view: impl AsyncFn(&Site, &Seen, &Query) -> View + Copy + Send + Sync + 'static,
+) -> MethodRouter<Shared> {
+    get(move |State(site): State<Shared>, uri: Uri| {
+        on_this_thread(async move {
+            let looked = site.watch.look().await;
+            let view = match &looked {
+                Ok(seen) => view(&site, seen, &Query::of(&uri)).await,
+                Err(silence) => views::silence(silence),
+            };
+            let name = uri.path().strip_prefix(&site.access.root).unwrap_or_default();
+            framed(name, &view, looked.as_deref().ok())
+        })
+    })
 }
 
-async fn post(site: &Rc<Site>, body: Incoming) -> Response<String> {
-    let read = tokio::time::timeout(HEAD_WAIT_MAX, Limited::new(body, FORM_BYTES_MAX).collect());
-    let Ok(Ok(form)) = read.await else {
+/// The outcome of an action is also shown while no node answers.
+async fn outcome(State(site): State<Shared>, uri: Uri) -> Response {
+    let looked = site.watch.look().await;
+    let view = action::run(site.runs.get(Query::of(&uri).get("id")).as_deref());
+    framed("run", &view, looked.as_deref().ok())
+}
+
+async fn confirm(State(site): State<Shared>, mut request: Request) -> Response {
+    // The body is read as a form, whatever type the request declares.
+    let form_type = HeaderValue::from_static("application/x-www-form-urlencoded");
+    request.headers_mut().insert(CONTENT_TYPE, form_type);
+    let read = tokio::time::timeout(HEAD_WAIT_MAX, Form::<Query>::from_request(request, &()));
+    let Ok(Ok(Form(form))) = read.await else {
         let text = format!("A form may have {FORM_BYTES_MAX} bytes, and must come at once.\n");
-        return plain(StatusCode::PAYLOAD_TOO_LARGE, TEXT, text);
+        return (StatusCode::PAYLOAD_TOO_LARGE, text).into_response();
     };
-    let (form, looked) = (Query::parse(&form.to_bytes()), site.watch.look().await);
+    let looked = site.watch.look().await;
     let view = match &looked {
-        Ok(seen) => match action::confirm(site, seen, &form).await {
-            Ok(link) => return go_to(&link),
+        Ok(seen) => match action::confirm(&site, seen, &form).await {
+            Ok(link) => return Redirect::to(&link).into_response(),
             Err(view) => view,
         },
         Err(_) => View::refusal(
             "The cluster does not answer, so nothing was done. Go back, and try again.",
         ),
     };
-    plain(view.status, HTML, views::frame("action", &view, looked.as_deref().ok()).into_string())
+    framed("action", &view, looked.as_deref().ok())
 }
 
-fn header(text: &str) -> HeaderValue {
-    HeaderValue::from_str(text).expect("links are encoded, and the rest is ours")
-}
-
-fn plain(status: StatusCode, kind: &'static str, body: String) -> Response<String> {
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    response
-}
-
-fn go_to(link: &str) -> Response<String> {
-    let mut response = plain(StatusCode::SEE_OTHER, TEXT, String::new());
-    response.headers_mut().insert(LOCATION, header(link));
-    response
+fn framed(page: &str, view: &View, seen: Option<&Seen>) -> Response {
+    (view.status, Html(views::frame(page, view, seen).into_string())).into_response()
 }

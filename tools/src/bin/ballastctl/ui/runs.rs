@@ -5,14 +5,12 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use tonic::Code;
-
 use super::Site;
 use super::access::new_token;
 use super::limits::RUNS_MAX;
-use crate::cli::Cli;
-use crate::rewrites::RewriteFailure;
-use crate::run::Failure;
+use crate::commands::Cli;
+use crate::context::Context;
+use crate::failure::Failure;
 
 /// What a user agrees to with a plan.
 #[derive(PartialEq, Eq)]
@@ -46,16 +44,9 @@ pub enum Outcome {
 
 impl From<Failure> for Outcome {
     fn from(failure: Failure) -> Self {
-        match &failure {
-            Failure::Refused(it) if it.code() == Code::Unavailable => {
-                Self::Open(failure.to_string())
-            }
-            Failure::NotReadyInTime { .. }
-            | Failure::NotIdle(_)
-            | Failure::Rewrite(RewriteFailure::Stalled { .. } | RewriteFailure::Damaged { .. }) => {
-                Self::Open(failure.to_string())
-            }
-            _ => Self::Failed(failure.to_string()),
+        match failure.is_unavailable() || matches!(failure, Failure::Unfinished(_)) {
+            true => Self::Open(failure.to_string()),
+            false => Self::Failed(failure.to_string()),
         }
     }
 }
@@ -101,7 +92,7 @@ pub(super) fn begin(site: &Rc<Site>, run: Run, cli: Cli) -> Option<()> {
         all.push_back(run.clone());
     }
     tokio::task::spawn_local(async move {
-        let outcome = crate::run::confirmed(&cli, site.client.clone()).await;
+        let outcome = cli.command.run(&Context::start(&cli.options, &site.client)).await;
         run.outcome.get_or_init(|| outcome.map_or_else(Outcome::from, Outcome::Done));
         site.watch.hurry();
     });

@@ -7,22 +7,20 @@ use tonic::Status;
 
 use super::limits::OVERVIEW_ROWS_MAX;
 use super::pace::now_ms;
-use crate::names::{self, natural_key};
-use crate::record;
-use crate::render::{ReasonLine, reason_lines};
-use crate::run::all;
+use crate::commands::status::{ReasonLine, reason_lines};
+use crate::output::{natural_key, remember_names};
 
 pub struct Survey {
     /// When it was asked for.
     pub at_ms: u64,
-    pub status: record::Status,
+    pub status: v1::GetStatusResponse,
     /// Its reasons and then its notes, as `ballastctl status` lists them.
     pub lines: Vec<ReasonLine>,
     pub nodes: Vec<v1::Node>,
     pub needed_nodes: BTreeMap<u32, v1::Need>,
-    pub pools: Vec<record::Pool>,
+    pub pools: Vec<v1::Pool>,
     /// By name.
-    pub volumes: Vec<record::Volume>,
+    pub volumes: Vec<v1::Volume>,
     sources: BTreeSet<String>,
     pub rebuilding: Vec<v1::Replica>,
     pub plan: Result<v1::GetPlanResponse, String>,
@@ -41,10 +39,10 @@ impl Survey {
         let events = client.list_events(v1::ListEventsRequest { after: 0 }).await?;
         let repositories = client.list_repositories(v1::ListRepositoriesRequest {}).await;
         let schedules = client.list_schedules(v1::ListSchedulesRequest {}).await;
-        names::remember(&found.nodes);
-        let status = record::Status::from(found.status.unwrap_or_default());
+        remember_names(&found.nodes);
+        let status = found.status.unwrap_or_default();
         let lines = [&status.reasons, &status.notes].map(|reasons| reason_lines(reasons, false));
-        let mut volumes: Vec<record::Volume> = all(found.volumes);
+        let mut volumes = found.volumes;
         volumes.sort_by_cached_key(|volume| natural_key(&volume.name));
         Ok(Self {
             at_ms,
@@ -52,10 +50,10 @@ impl Survey {
             status,
             nodes: found.nodes,
             needed_nodes: found.needed_nodes,
-            pools: all(found.pools),
+            pools: found.pools,
             sources: volumes
                 .iter()
-                .filter_map(|volume| volume.source.as_ref()?.volume_id.clone())
+                .filter_map(|volume| Some(volume.origin.as_ref()?.volume_id.clone()))
                 .collect(),
             volumes,
             rebuilding: found.rebuilding,
@@ -74,9 +72,9 @@ impl Survey {
     }
 
     /// The volume with that id, or that name. One that is being deleted may share its name.
-    pub fn volume(&self, wanted: &str) -> Option<&record::Volume> {
+    pub fn volume(&self, wanted: &str) -> Option<&v1::Volume> {
         let found =
             self.volumes.iter().filter(|volume| volume.id == wanted || volume.name == wanted);
-        found.min_by_key(|volume| volume.phase == "deleting")
+        found.min_by_key(|volume| volume.phase() == v1::VolumePhase::Deleting)
     }
 }

@@ -3,13 +3,14 @@
 use std::cell::OnceCell;
 use std::rc::Rc;
 
+use axum::http::StatusCode;
 use ballast_block::show::show_size;
-use hyper::StatusCode;
 use maud::{Markup, html};
 
 use super::parts::{badge, more, nothing, prose, text};
 use super::{View, work};
-use crate::cli::Cli;
+use crate::commands::Cli;
+use crate::commands::volume::text::limits;
 use crate::ui::Site;
 use crate::ui::actions::{About, Action, Field, Input, Subject};
 use crate::ui::limits::OVERVIEW_ROWS_MAX;
@@ -79,7 +80,7 @@ impl<'a> Asked<'a> {
                 (link("volume", &[("id", new)]), format!("Go to {new}"))
             }
             ("delete", _) => ("volumes".to_owned(), "Go to the volumes".to_owned()),
-            (_, Some(it)) => (self.back(), format!("Go to {}", it.name)),
+            (_, Some(volume)) => (self.back(), format!("Go to {}", volume.name)),
             (_, None) => (self.back(), "Go to the nodes".to_owned()),
         }
     }
@@ -162,7 +163,7 @@ pub(in crate::ui) async fn confirm(
 }
 
 fn problem(problem: Option<&str>) -> Markup {
-    html! { @if let Some(it) = problem { p.notice.bad role="alert" { (text(it)) } } }
+    html! { @if let Some(problem) = problem { p.notice.bad role="alert" { (text(problem)) } } }
 }
 
 fn form(seen: &Seen, asked: &Asked<'_>, wrong: Option<&str>) -> View {
@@ -174,10 +175,10 @@ fn form(seen: &Seen, asked: &Asked<'_>, wrong: Option<&str>) -> View {
         form.card.narrow action="action" {
             (problem(wrong))
             (asked.hidden([]))
-            @if let Some(it) = &asked.subject.volume {
+            @if let Some(volume) = &asked.subject.volume {
                 p.faint {
-                    "Size: " (show_size(it.size_bytes)) ". Replicas: " (it.replicas) ". Limits: "
-                    (it.profile.limits().as_deref().unwrap_or("none")) "."
+                    "Size: " (show_size(volume.size_bytes)) ". Replicas: " (volume.replicas) ". Limits: "
+                    (limits(volume).as_deref().unwrap_or("none")) "."
                 }
             }
             @for (nth, field) in asked.action.fields.iter().enumerate() {
@@ -195,7 +196,7 @@ fn form(seen: &Seen, asked: &Asked<'_>, wrong: Option<&str>) -> View {
 fn input(seen: &Seen, Field { name, label, input }: &Field, value: &str, is_first: bool) -> Markup {
     let choice = |values: Vec<&str>| {
         html! { label { (label) select name=(name) autofocus[is_first] {
-            @for it in values { option selected[it == value] { (text(it)) } }
+            @for choice in values { option selected[choice == value] { (text(choice)) } }
         } } }
     };
     match *input {
@@ -238,11 +239,11 @@ fn plan(
             h2 { "The plan" }
             @for step in &plan.steps { p { (text(step)) } }
             @for warning in &plan.warnings { p.notice.warn { strong { "Note: " } (text(warning)) } }
-            @if let Some(it) = &plan.moves {
-                @let moves = it.moves.iter().take(OVERVIEW_ROWS_MAX);
+            @if let Some(drain) = &plan.moves {
+                @let moves = drain.moves.iter().take(OVERVIEW_ROWS_MAX);
                 (work::list(seen, &Vec::from_iter(moves.map(|planned| work::of_move(planned, &[])))))
-                (more(it.moves.len(), OVERVIEW_ROWS_MAX, "node drain NODE --dry-run"))
-                (nothing(&it.to_string()))
+                (more(drain.moves.len(), OVERVIEW_ROWS_MAX, "node drain NODE --dry-run"))
+                (nothing(&drain.to_string()))
             }
             h2 { "The same as a command" }
             pre #line { (text(line)) }

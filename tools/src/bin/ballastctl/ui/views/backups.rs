@@ -11,8 +11,8 @@ use super::parts::{
 };
 use super::volumes::last_backup;
 use super::{View, work};
-use crate::jobs::Job;
-use crate::render::reason_lines;
+use crate::commands::job;
+use crate::commands::status::{reason_lines, reasons_and_notes};
 use crate::ui::Site;
 use crate::ui::limits::{OVERVIEW_ROWS_MAX, ROWS_MAX};
 use crate::ui::query::{Query, link};
@@ -23,8 +23,7 @@ const CODES: [&str; 7] =
     ["backup-", "job-", "restore-", "schedule-", "series-", "standby-", "takeover-"];
 
 pub fn view(seen: &Seen) -> View {
-    let status = &seen.survey.status;
-    let all = status.reasons.iter().chain(&status.notes);
+    let all = reasons_and_notes(&seen.survey.status);
     let lines = reason_lines(
         all.filter(|reason| CODES.iter().any(|code| reason.code.starts_with(code))),
         true,
@@ -67,16 +66,17 @@ fn repositories(seen: &Seen) -> Markup {
 }
 
 fn never(seen: &Seen) -> Markup {
-    let ready = seen.survey.volumes.iter().filter(|volume| volume.phase != "deleting");
+    let ready =
+        seen.survey.volumes.iter().filter(|volume| volume.phase() != v1::VolumePhase::Deleting);
     let all = Vec::from_iter(ready.filter(|volume| last_backup(volume).is_none()));
     html! {
         @if all.is_empty() { (nothing("Every volume has a backup.")) } @else {
             ul.work {
-                @for it in all.iter().take(OVERVIEW_ROWS_MAX) {
+                @for volume in all.iter().take(OVERVIEW_ROWS_MAX) {
                     li.line {
-                        (volume_link(&it.id, &it.name))
-                        span.faint { (text(it.profile.claim.as_deref().unwrap_or_default())) }
-                        (actions(&seen.survey, &["back-up"], (&it.id, &it.name)))
+                        (volume_link(&volume.id, &volume.name))
+                        span.faint { (text(&volume.claim_name().unwrap_or_default())) }
+                        (actions(&seen.survey, &["back-up"], (&volume.id, &volume.name)))
                     }
                 }
             }
@@ -120,13 +120,16 @@ fn jobs(seen: &Seen) -> Markup {
     let is_open =
         |job: &&v1::Job| matches!(job.state(), v1::JobState::Waiting | v1::JobState::Running);
     let row = |ended: &v1::Job| {
-        let job = Job::from(ended.clone());
         [
             html! { (ended.number) },
             text(&format!("{} of {}", ended.kind, ended.name)),
-            badge(job.state),
+            badge(ended.state().name()),
             ended.ended_ms.map_or(or_dash(None), |at_ms| ago(seen, at_ms)),
-            if ended.problem.is_empty() { text(&job.progress()) } else { prose(&ended.problem) },
+            if ended.problem.is_empty() {
+                text(&job::progress(ended))
+            } else {
+                prose(&ended.problem)
+            },
         ]
     };
     let ended = seen.jobs.iter().rev().filter(|job| !is_open(job)).take(OVERVIEW_ROWS_MAX);

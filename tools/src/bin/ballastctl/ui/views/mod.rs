@@ -11,14 +11,14 @@ pub(super) mod volume;
 pub(super) mod volumes;
 mod work;
 
+use axum::http::StatusCode;
 use ballast_tools::time::show_time;
-use hyper::StatusCode;
 use maud::{DOCTYPE, Markup, html};
 use tonic::Code;
 
 use self::parts::{ago, badge, prose};
 use super::watch::{Seen, Silence};
-use crate::names::node_name;
+use crate::output::node_name;
 
 /// Each tab's page and text, and the other page that belongs to it.
 const TABS: [(&str, &str, &str); 4] = [
@@ -71,7 +71,7 @@ pub fn silence(Silence { heard_ms, why }: &Silence) -> View {
 }
 
 pub fn frame(page: &str, view: &View, seen: Option<&Seen>) -> Markup {
-    let health = seen.map_or("no answer", |seen| seen.survey.status.health);
+    let health = seen.map_or("no answer", |seen| seen.survey.status.health().name());
     html! {
         (DOCTYPE)
         html lang="en" {

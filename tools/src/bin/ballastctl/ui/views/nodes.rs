@@ -2,26 +2,23 @@
 
 use std::collections::BTreeMap;
 
+use ballast_api::json::non_empty;
 use ballast_api::v1;
 use ballast_block::show::show_size;
-use ballast_cluster::domains::RACK_LABEL;
-use ballast_cluster::roster::ZONE_LABEL;
 use ballast_tools::time::show_time;
 use maud::{Markup, html};
 
 use super::View;
 use super::parts::{actions, badge, count, fill, text};
-use crate::names::natural_key;
-use crate::record::{Node, Pool};
+use crate::commands::node::{rack, zone};
+use crate::output::natural_key;
 use crate::ui::watch::Seen;
 
 pub fn view(seen: &Seen) -> View {
     let mut nodes = Vec::from_iter(&seen.survey.nodes);
-    nodes.sort_by_cached_key(|node| (node.labels.get(RACK_LABEL), natural_key(&node.name)));
+    nodes.sort_by_cached_key(|node| (rack(node), natural_key(&node.name)));
     let mut zones = BTreeMap::<_, Vec<_>>::new();
-    nodes
-        .into_iter()
-        .for_each(|node| zones.entry(node.labels.get(ZONE_LABEL)).or_default().push(node));
+    nodes.into_iter().for_each(|node| zones.entry(zone(node)).or_default().push(node));
     let body = html! {
         h1 { "Nodes" }
         p.faint {
@@ -36,7 +33,7 @@ pub fn view(seen: &Seen) -> View {
                             None => "Without a zone",
                         }
                     }
-                    div.nodes { @for it in nodes { (node(seen, it)) } }
+                    div.nodes { @for node in nodes { (node_card(seen, node)) } }
                 }
             }
         }
@@ -44,25 +41,26 @@ pub fn view(seen: &Seen) -> View {
     View::live("Nodes", body)
 }
 
-fn node(seen: &Seen, api: &v1::Node) -> Markup {
-    let (survey, node) = (&seen.survey, Node::from(api.clone()));
-    let (is_up, need) = (node.liveness == "up", survey.needed_nodes.get(&node.id));
+fn node_card(seen: &Seen, node: &v1::Node) -> Markup {
+    let (survey, state) = (&seen.survey, node.state_name());
+    let (is_up, need) =
+        (node.liveness() == v1::NodeLiveness::Up, survey.needed_nodes.get(&node.id));
     let verdict = match (need, is_up) {
         (None, _) => "may stop",
         (Some(_), true) => "must stay up",
         (Some(_), false) => "is needed",
     };
     let keys = [
-        if api.cordoned { "uncordon" } else { "cordon" },
-        if api.draining { "" } else { "drain" },
-        if api.maintenance_until_ms.is_some() { "end-maintenance" } else { "maintenance" },
+        if node.cordoned { "uncordon" } else { "cordon" },
+        if node.draining { "" } else { "drain" },
+        if node.maintenance_until_ms.is_some() { "end-maintenance" } else { "maintenance" },
     ];
     html! {
         article.card.unavailable[!is_up] id={ "node-" (node.id) } {
             div.line {
                 h3 { (text(&node.name)) }
-                (badge(node.liveness))
-                @if node.state != "active" { (badge(node.state)) }
+                (badge(node.liveness().name()))
+                @if state != v1::NodeState::Active.name() { (badge(state)) }
                 (badge(verdict))
             }
             @if let Some(v1::Need { groups, example }) = need {
@@ -74,19 +72,23 @@ fn node(seen: &Seen, api: &v1::Node) -> Markup {
             }
             dl {
                 dt { "Peer address" } dd { (text(&node.peer_address)) }
-                @if let Some(rack) = node.labels.get(RACK_LABEL) {
+                @if let Some(rack) = rack(node) {
                     dt { "Rack" } dd { (text(rack)) }
                 }
-                @if let Some(at_ms) = api.maintenance_until_ms {
+                @if let Some(at_ms) = node.maintenance_until_ms {
                     dt { "Maintenance" } dd { "until " (show_time(at_ms)) }
                 }
                 dt { "Replicas" } dd { (count(node.replicas.into())) }
                 dt { "Leaders" } dd { (count(node.leaders.into())) }
                 dt { "Hosts' load" } dd { (load(seen, node.id)) }
-                @if let Some(version) = &node.version { dt { "Version" } dd { (text(version)) } }
+                @if let Some(version) = non_empty(&node.version) {
+                    dt { "Version" } dd { (text(version)) }
+                }
             }
             ul.pools {
-                @for it in survey.pools.iter().filter(|pool| pool.node == node.id) { (pool(it, is_up)) }
+                @for pool in survey.pools.iter().filter(|pool| pool.node == node.id) {
+                    (pool_item(pool, is_up))
+                }
             }
             (actions(survey, &keys, (&node.id.to_string(), &node.name)))
         }
@@ -105,18 +107,21 @@ fn load(seen: &Seen, node: u32) -> String {
 }
 
 /// The state of a pool whose node is down is only the last that was known.
-fn pool(it: &Pool, is_up: bool) -> Markup {
-    let name = format!("Pool {}", it.shard);
+fn pool_item(pool: &v1::Pool, is_up: bool) -> Markup {
+    let name = format!("Pool {}", pool.shard);
+    let is_known = is_up || pool.state() != v1::PoolState::Ok;
     html! {
         li {
             div.line {
-                strong title=[&it.path] { (name) }
-                @if let Some(class) = &it.class { span.faint { (class) } }
-                (badge(if is_up || it.state != "ok" { it.state } else { "unknown" }))
-                @if ["slow", "failing"].contains(&it.condition) { (badge(it.condition)) }
-                @if it.retired { (badge("retired")) }
+                strong title=[non_empty(&pool.path)] { (name) }
+                @if let Some(class) = non_empty(&pool.class) { span.faint { (class) } }
+                (badge(if is_known { pool.state().name() } else { "unknown" }))
+                @if matches!(pool.condition(), v1::DiskCondition::Slow | v1::DiskCondition::Failing) {
+                    (badge(pool.condition().name()))
+                }
+                @if pool.retired { (badge("retired")) }
             }
-            (fill(&name, it.used_bytes, it.capacity_bytes))
+            (fill(&name, pool.used_bytes, pool.capacity_bytes))
         }
     }
 }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use ballast_api::v1;
 use ballast_block::show::show_size;
 use maud::{Markup, html};
 
 use super::parts::{ago, badge, card, count, fill, more, nothing, reasons, text};
 use super::{View, plot, work};
-use crate::record::Counts;
-use crate::render::percent;
+use crate::commands::status::reasons_and_notes;
+use crate::output::percent;
 use crate::ui::limits::{OVERVIEW_ROWS_MAX, ROWS_MAX};
 use crate::ui::watch::Seen;
 
@@ -16,7 +17,7 @@ pub fn view(seen: &Seen) -> View {
     let body = html! {
         h1 { "Overview" }
         (health(seen))
-        (tiles(&seen.survey.status.counts))
+        (tiles(&seen.survey.status.totals()))
         (plot::all(seen, |sample| sample.cluster))
         div.columns {
             (card("work", "Under way and planned", work::all(seen, None, OVERVIEW_ROWS_MAX)))
@@ -28,14 +29,13 @@ pub fn view(seen: &Seen) -> View {
 
 fn health(seen: &Seen) -> Markup {
     let (status, lines) = (&seen.survey.status, &seen.survey.lines);
-    let muted =
-        status.reasons.iter().chain(&status.notes).filter(|reason| reason.muted_until_ms.is_some());
+    let muted = reasons_and_notes(status).filter(|reason| reason.muted_until_ms.is_some());
     let muted = Vec::from_iter(BTreeSet::from_iter(muted.map(|reason| &*reason.code))).join(", ");
     html! {
-        section.card.(status.health) #causes {
+        section.card.(status.health().name()) #causes {
             div.line {
-                h2 { "Health" } (badge(status.health))
-                @if status.health == "ok" && lines.is_empty() {
+                h2 { "Health" } (badge(status.health().name()))
+                @if status.health() == v1::ClusterHealth::Ok && lines.is_empty() {
                     span.faint { "Nothing needs attention." }
                 }
             }
@@ -48,8 +48,8 @@ fn health(seen: &Seen) -> Markup {
     }
 }
 
-fn tiles(counts: &Counts) -> Markup {
-    let Counts { capacity_bytes: capacity, used_bytes: used, promised_bytes: promised, .. } =
+fn tiles(counts: &v1::Counts) -> Markup {
+    let v1::Counts { capacity_bytes: capacity, used_bytes: used, promised_bytes: promised, .. } =
         *counts;
     let troubled =
         [(counts.volumes_unavailable, "unavailable"), (counts.volumes_degraded, "degraded")];

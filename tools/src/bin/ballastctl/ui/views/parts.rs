@@ -1,12 +1,14 @@
 //! The pieces that several views have.
 
+use ballast_api::v1;
 use ballast_block::show::{show_seconds, show_size};
 use ballast_tools::table::printable;
 use ballast_tools::time::show_time;
 use maud::{Markup, html};
 
-use crate::record::Volume;
-use crate::render::{ReasonLine, percent};
+use crate::commands::status::ReasonLine;
+use crate::commands::volume;
+use crate::output::percent;
 use crate::ui::actions::Action;
 use crate::ui::kept::Answer;
 use crate::ui::query::link;
@@ -146,10 +148,10 @@ pub fn volume_link(name_or_id: &str, name: &str) -> Markup {
 }
 
 /// The worst that the cluster says of a volume.
-pub fn health_of(volume: &Volume) -> &'static str {
-    match (volume.profile.worst(), volume.health) {
-        (None, health) | (Some("inaccessible"), health @ "unavailable") => health,
-        (Some(worst), _) => worst,
+pub fn health_of(volume: &v1::Volume) -> &'static str {
+    match (volume::text::worst_effect(volume), volume.health()) {
+        (Some(v1::Effect::Inaccessible), health @ v1::VolumeHealth::Unavailable) => health.name(),
+        _ => volume::text::health(volume),
     }
 }
 
@@ -161,15 +163,18 @@ pub fn reasons(seen: &Seen, lines: &[ReasonLine]) -> Markup {
             @for line @ ReasonLine { reason, more } in lines {
                 li {
                     div.line {
-                        (badge(if reason.severity == "ok" { "note" } else { reason.severity }))
+                        (badge(match reason.severity() {
+                            v1::ClusterHealth::Ok => "note",
+                            severity => severity.name(),
+                        }))
                         strong { (reason.code) }
                         @match volume(line) {
-                            Some(it) => (volume_link(&it.id, &it.name)),
+                            Some(volume) => (volume_link(&volume.id, &volume.name)),
                             None => span { (text(&reason.object)) },
                         }
                         @if *more > 0 { span { "and " (count(*more as u64)) " more" } }
-                        @if let Some(at_ms) = reason.since_ms {
-                            span.faint { "first seen " (ago(seen, at_ms)) }
+                        @if reason.since_ms > 0 {
+                            span.faint { "first seen " (ago(seen, reason.since_ms)) }
                         }
                     }
                     p { (prose(&reason.message)) }

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 
 use super::parts::{count, nothing};
 use crate::load::show_bucket;
-use crate::names::{node_name, some_names};
+use crate::output::{node_name, some_names};
 use crate::ui::limits::PLOT_MS_MAX;
 use crate::ui::samples::{Flow, Flows, Sample};
 use crate::ui::watch::Seen;
@@ -27,15 +27,15 @@ const KINDS: [Kind; 3] = [
     Kind {
         id: "iops",
         title: "IOPS",
-        value: |it| Some(it.per_second),
-        now: |it| count(it.per_second.round() as u64),
+        value: |flow| Some(flow.per_second),
+        now: |flow| count(flow.per_second.round() as u64),
         top: |most| (round_up(most.max(10.0)), count(round_up(most.max(10.0)) as u64)),
     },
     Kind {
         id: "throughput",
         title: "Throughput",
-        value: |it| Some(it.bytes_per_second),
-        now: |it| format!("{}/s", show_size(it.bytes_per_second as u64)),
+        value: |flow| Some(flow.bytes_per_second),
+        now: |flow| format!("{}/s", show_size(flow.bytes_per_second as u64)),
         top: |most| {
             let top = (most as u64).max(1 << 20).next_power_of_two();
             (top as f64, format!("{}/s", show_size(top)))
@@ -44,8 +44,8 @@ const KINDS: [Kind; 3] = [
     Kind {
         id: "latency",
         title: "Latency, p99",
-        value: |it| it.p99.map(|bucket| bucket.at_most_us.unwrap_or(bucket.above_us) as f64),
-        now: |it| show_bucket(it.p99),
+        value: |flow| flow.p99.map(|bucket| bucket.at_most_us.unwrap_or(bucket.above_us) as f64),
+        now: |flow| show_bucket(flow.p99),
         top: |most| (round_up(most.max(1e3)), format!("{} ms", round_up(most.max(1e3)) / 1e3)),
     },
 ];

@@ -1,5 +1,6 @@
 //! One volume: what `volume show`, `explain` and `top` say of it, with its snapshots and backups.
 
+use ballast_api::json::non_empty;
 use ballast_api::v1;
 use ballast_block::show::show_size;
 use ballast_tools::time::show_time;
@@ -11,11 +12,11 @@ use super::parts::{
     volume_link,
 };
 use super::{View, backups, plot, tree, work};
-use crate::explain::{self, Place};
-use crate::names::node_name;
-use crate::record::{Replica, Volume, VolumeDetail};
-use crate::render::reason_lines;
-use crate::rewrites::{self, phase_of};
+use crate::commands::backup;
+use crate::commands::explain::{self, Place};
+use crate::commands::status::reason_lines;
+use crate::commands::volume::text::{activity, encryption, goal, limits, work_fields};
+use crate::output::{Field, joined, node_name, present};
 use crate::ui::Site;
 use crate::ui::limits::OVERVIEW_ROWS_MAX;
 use crate::ui::watch::Seen;
@@ -36,13 +37,15 @@ pub(in crate::ui) async fn view(site: &Site, seen: &Seen, wanted: &str) -> View 
     let body = html! {
         div.head {
             h1 { span.faint { "Volume " } (text(&listed.name)) }
-            @if listed.phase != "deleting" { (actions(&seen.survey, &keys, (id, ""))) }
+            @if listed.phase() != v1::VolumePhase::Deleting {
+                (actions(&seen.survey, &keys, (id, "")))
+            }
         }
         div #now { (answered(&found, |detail| now(seen, detail))) }
         (card("snapshots", "Snapshots and clones",
             answered(&snapshots, |snapshots| tree::view(seen, listed, snapshots))))
         (card("backups", "Backups", html! {
-            (facts(listed.backups.iter().flat_map(|backups| backups.fields())))
+            (facts(listed.backups.iter().flat_map(backup::volume_fields)))
             @if listed.backups.is_none() { (nothing("It has never been backed up.")) }
             @for answer in &stored { (answered(answer, |stored| backups::list(seen, stored, ""))) }
         }))
@@ -51,18 +54,14 @@ pub(in crate::ui) async fn view(site: &Site, seen: &Seen, wanted: &str) -> View 
 }
 
 fn now(seen: &Seen, found: &v1::GetVolumeResponse) -> Markup {
-    let (survey, api) = (&seen.survey, found.volume.clone().unwrap_or_default());
-    let places = explain::places(&api, &found.replicas, &survey.nodes);
-    let lines =
-        reason_lines(explain::reasons(&survey.status, &api, &found.replicas, &places), true);
-    let why_leader = explain::why_leader(&api, &found.replicas, &found.writers);
-    let detail = VolumeDetail::new(api, found.replicas.clone(), found.writers.clone());
-    let volume = &detail.volume;
+    let Some(volume) = &found.volume else { return nothing("The node's answer has no volume.") };
+    let places = explain::places(found, &seen.survey.nodes);
+    let lines = reason_lines(explain::reasons(&seen.survey.status, volume, &places), true);
     html! {
         section.card.(health_of(volume)) #causes {
             div.line {
                 h2 { "Health" } (badge(health_of(volume)))
-                @if phase_of(volume) != "ready" { (badge(phase_of(volume))) }
+                @if let Some(activity) = activity(volume) { (badge(activity)) }
             }
             @if !lines.is_empty() { (reasons(seen, &lines)) }
         }
@@ -70,22 +69,25 @@ fn now(seen: &Seen, found: &v1::GetVolumeResponse) -> Markup {
         div.columns {
             (card("facts", "About it", about(seen, volume)))
             div.stack {
-                (card("hosts", "Who holds it", hosts(seen, &detail)))
+                (card("hosts", "Who holds it", hosts(seen, volume, &found.writers)))
                 (card("work", "Under way and planned",
                     work::all(seen, Some(&volume.name), OVERVIEW_ROWS_MAX)))
             }
         }
         (card("replicas", "Replicas", html! {
-            p { @match volume.leader_node.zip(why_leader) {
-                Some((node, why)) => { strong { (text(&node_name(node))) } " leads: " (why) "." },
-                None => "It has no leader.",
-            } }
-            (replicas(&detail.replicas, &places))
+            p {
+                @if volume.leader_node == 0 { "It has no leader." } @else {
+                    strong { (text(&node_name(volume.leader_node))) } " leads"
+                    @if let Some(why) = non_empty(&found.leader_reason) { ": " (text(why)) }
+                    "."
+                }
+            }
+            (replicas(&places))
         }))
     }
 }
 
-fn facts(all: impl IntoIterator<Item = (&'static str, String)>) -> Markup {
+fn facts(all: impl IntoIterator<Item = Field>) -> Markup {
     let all = Vec::from_iter(all);
     html! {
         @if !all.is_empty() {
@@ -94,36 +96,34 @@ fn facts(all: impl IntoIterator<Item = (&'static str, String)>) -> Markup {
     }
 }
 
-fn about(seen: &Seen, it: &Volume) -> Markup {
-    let held_back = seen.samples.newest.as_ref().map(|newest| newest.held_back.get(&it.id));
+fn about(seen: &Seen, volume: &v1::Volume) -> Markup {
+    let held_back = seen.samples.newest.as_ref().map(|newest| newest.held_back.get(&volume.id));
     let held_back =
         held_back.map_or("not known yet", |cause| cause.map_or("nothing", |cause| cause));
-    let limits = it.profile.limits().map_or("none".to_owned(), |limits| limits + " for each host");
+    let limits = limits(volume).map_or("none".to_owned(), |limits| limits + " for each host");
     let all = [
-        ("Claim", it.profile.claim.clone()),
-        ("Size", Some(show_size(it.size_bytes))),
-        ("Used", it.used_bytes.map(show_size)),
-        ("Snapshots' space", it.snapshot_bytes.filter(|bytes| *bytes > 0).map(show_size)),
-        ("Shared with source", it.shared_bytes.map(show_size)),
+        ("Claim", volume.claim_name()),
+        ("Size", Some(show_size(volume.size_bytes))),
+        ("Used", volume.used_bytes.map(show_size)),
+        ("Snapshots' space", volume.snapshot_bytes.filter(|bytes| *bytes > 0).map(show_size)),
+        ("Shared with source", volume.shared_bytes.map(show_size)),
         ("Limits", Some(limits)),
         ("Held back by", Some(held_back.to_owned())),
-        (
-            "Encrypted",
-            Some(it.encryption.as_ref().map_or("no".to_owned(), |encryption| encryption.text())),
-        ),
-        ("Disks", it.disks.clone()),
-        ("Goal", it.profile.goal_text()),
-        ("Created", Some(show_time(it.created_at_ms))),
-        ("Id", Some(it.id.clone())),
+        ("Encrypted", Some(volume.encryption.as_ref().map_or("no".to_owned(), encryption))),
+        ("Disks", non_empty(&volume.disks).cloned()),
+        ("Goal", goal(volume)),
+        ("Created", Some(show_time(volume.created_at_ms))),
+        ("Id", Some(volume.id.clone())),
     ];
-    let all = all.into_iter().filter_map(|(name, value)| Some((name, value?)));
     html! {
-        (facts(all.chain(rewrites::fields_of(it)).chain(crate::replicas::field_of(it))))
-        @if let Some(source) = &it.source {
+        (facts([present(all), work_fields(volume)].concat()))
+        @if let Some(source) = &volume.origin {
             p {
                 "A clone of "
-                @if let Some(name) = &source.snapshot { "snapshot " (text(name)) " of " }
-                @match source.volume_id.as_ref().and_then(|id| seen.survey.volume(id)) {
+                @if let Some(name) = non_empty(&source.snapshot) {
+                    "snapshot " (text(name)) " of "
+                }
+                @match non_empty(&source.volume_id).and_then(|id| seen.survey.volume(id)) {
                     Some(volume) => (volume_link(&volume.id, &volume.name)),
                     None => "a deleted volume",
                 }
@@ -133,8 +133,8 @@ fn about(seen: &Seen, it: &Volume) -> Markup {
     }
 }
 
-fn hosts(seen: &Seen, VolumeDetail { volume, writers, .. }: &VolumeDetail) -> Markup {
-    let unleased = Vec::from_iter(writers.iter().filter(|writer| writer.host.is_none()));
+fn hosts(seen: &Seen, volume: &v1::Volume, writers: &[v1::Writer]) -> Markup {
+    let unleased = Vec::from_iter(writers.iter().filter(|writer| volume.host_of(writer).is_none()));
     html! {
         @if volume.leases.is_empty() && unleased.is_empty() { (nothing("No host has it.")) } @else {
             ul.work {
@@ -142,43 +142,46 @@ fn hosts(seen: &Seen, VolumeDetail { volume, writers, .. }: &VolumeDetail) -> Ma
                     li {
                         div.line {
                             strong { (text(&lease.host)) }
-                            span { (lease.mode) @if lease.read_only { ", read-only" } }
+                            span { (lease.mode().name()) @if lease.read_only { ", read-only" } }
                             span.faint { "attached " (ago(seen, lease.acquired_at_ms)) }
                         }
-                        @for it in writers.iter().filter(|writer| writer.epoch == Some(lease.epoch)) {
-                            p { "Writes through " (text(&node_name(it.node))) "." }
+                        @for writer in writers.iter().filter(|writer| writer.epoch == lease.epoch) {
+                            p { "Writes through " (text(&node_name(writer.node))) "." }
                         }
-                        @if let Some(reason) = &lease.reason {
+                        @if let Some(reason) = non_empty(&lease.reason) {
                             p { "Taken by force: " (text(reason)) }
                         }
                     }
                 }
-                @for it in unleased {
-                    li { "A host without a lease writes through " (text(&node_name(it.node))) "." }
+                @for writer in unleased {
+                    li {
+                        "A host without a lease writes through " (text(&node_name(writer.node))) "."
+                    }
                 }
             }
         }
     }
 }
 
-fn replicas(replicas: &[Replica], places: &[Place]) -> Markup {
-    let row = |place: &Place| {
-        let it = replicas.iter().find(|replica| replica.id == place.replica)?;
-        let state = match (it.state, it.in_sync) {
-            ("ready", Some(true)) => "in sync",
-            ("ready", Some(false)) => "behind",
-            ("ready", None) => "no answer",
-            (state, _) => state,
+fn replicas(places: &[Place<'_>]) -> Markup {
+    let row = |place: &Place<'_>| {
+        let replica = place.replica;
+        let state = match replica.state() {
+            v1::ReplicaState::Ready if !replica.live => "no answer",
+            v1::ReplicaState::Ready if replica.in_sync => "in sync",
+            v1::ReplicaState::Ready => "behind",
+            state => state.name(),
         };
-        let domain = Vec::from_iter(place.zone.iter().chain(&place.rack).cloned()).join(", ");
-        Some([
-            html! { a href={ "nodes#node-" (it.node) } { (text(&place.node)) } },
-            or_dash(Some(domain).filter(|domain| !domain.is_empty())),
-            or_dash(Some(it.role.to_owned()).filter(|role| role != "unknown")),
-            html! { (badge(state)) @if let Some(copy) = &it.rebuild { " " (text(&copy.text)) } },
-            text(place.why),
-        ])
+        let has_role = replica.live && replica.role() != v1::ReplicaRole::Unspecified;
+        let rebuild = replica.rebuild.as_ref().map(v1::Rebuild::to_string);
+        [
+            html! { a href={ "nodes#node-" (replica.node) } { (text(place.node)) } },
+            or_dash(joined(place.zone.into_iter().chain(place.rack))),
+            or_dash(has_role.then(|| replica.role_name().to_owned())),
+            html! { (badge(state)) @if let Some(rebuild) = rebuild { " " (text(&rebuild)) } },
+            or_dash(place.why.cloned()),
+        ]
     };
-    let rows = Vec::from_iter(places.iter().filter_map(row));
+    let rows = Vec::from_iter(places.iter().map(row));
     table(["Node", "Zone, rack", "Role", "State", "Why there"], &rows)
 }

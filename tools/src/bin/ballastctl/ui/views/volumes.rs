@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
+use ballast_api::v1::Volume;
 use ballast_block::show::show_size;
 use maud::{Markup, html};
 
@@ -10,8 +11,8 @@ use super::View;
 use super::parts::{
     actions, ago, badge, body, count, health_of, nothing, or_dash, text, volume_link,
 };
-use crate::record::Volume;
-use crate::rewrites::phase_of;
+use crate::commands::backup;
+use crate::commands::volume::text::activity;
 use crate::ui::query::Query;
 use crate::ui::watch::Seen;
 
@@ -41,7 +42,7 @@ const COLUMNS: [(&str, Order); 8] = [
 
 /// Its namespace and name.
 fn claim(volume: &Volume) -> Option<(&str, &str)> {
-    volume.profile.claim.as_ref()?.split_once('/')
+    volume.claim.as_ref().map(|claim| (&*claim.namespace, &*claim.name))
 }
 
 fn rank(volume: &Volume) -> Option<usize> {
@@ -49,7 +50,7 @@ fn rank(volume: &Volume) -> Option<usize> {
 }
 
 pub fn last_backup(volume: &Volume) -> Option<u64> {
-    volume.backups.as_ref()?.last_ms()
+    backup::last_ms(volume.backups.as_ref()?)
 }
 
 /// The volumes that the query asks for, in its order.
@@ -57,7 +58,8 @@ fn chosen<'a>(volumes: &'a [Volume], query: &Query, now_ms: u64) -> Vec<&'a Volu
     let (search, namespace) = (query.get("search").to_lowercase(), query.get("namespace"));
     let (health, backup) = (query.get("health"), query.get("backup"));
     let is_wanted = |volume: &&Volume| {
-        let texts = [Some(&volume.name), volume.profile.claim.as_ref()];
+        let claim_name = volume.claim_name();
+        let texts = [Some(&volume.name), claim_name.as_ref()];
         let has =
             |word| texts.iter().flatten().any(|text| text.contains(word)) || volume.id == word;
         let age_ms = last_backup(volume).map(|at_ms| now_ms.saturating_sub(at_ms));
@@ -158,16 +160,19 @@ fn header(query: &Query) -> Markup {
     }
 }
 
-fn row(seen: &Seen, it: &Volume) -> [Markup; 8] {
+fn row(seen: &Seen, volume: &Volume) -> [Markup; 8] {
     [
-        volume_link(&it.id, &it.name),
-        or_dash(claim(it).map(|claim| claim.0.to_owned())),
-        or_dash(claim(it).map(|claim| claim.1.to_owned())),
-        html! { (badge(health_of(it))) @if phase_of(it) != "ready" { " " (badge(phase_of(it))) } },
-        text(&show_size(it.size_bytes)),
-        or_dash(it.used_bytes.map(show_size)),
-        html! { (it.replicas) },
-        last_backup(it).map_or(html! { "never" }, |at_ms| ago(seen, at_ms)),
+        volume_link(&volume.id, &volume.name),
+        or_dash(claim(volume).map(|claim| claim.0.to_owned())),
+        or_dash(claim(volume).map(|claim| claim.1.to_owned())),
+        html! {
+            (badge(health_of(volume)))
+            @if let Some(activity) = activity(volume) { " " (badge(activity)) }
+        },
+        text(&show_size(volume.size_bytes)),
+        or_dash(volume.used_bytes.map(show_size)),
+        html! { (volume.replicas) },
+        last_backup(volume).map_or(html! { "never" }, |at_ms| ago(seen, at_ms)),
     ]
 }
 
@@ -188,13 +193,13 @@ mod tests {
             let good_ms = days_ago.map(|days| (10 - days) * DAY_MS);
             let series = vec![v1::BackupSeries { good_ms, ..Default::default() }];
             let backups = Some(v1::VolumeBackups { series, ..Default::default() });
-            Volume::from(v1::Volume {
+            v1::Volume {
                 name: name.into(),
                 claim,
                 health: health.into(),
                 backups,
                 ..Default::default()
-            })
+            }
         };
         let all = [
             volume("a", "shop/orders", v1::VolumeHealth::Ok, Some(0)),
@@ -216,7 +221,7 @@ mod tests {
             ("sort=Last+backup&order=descending", "acbd"),
             ("sort=nonsense&order=descending", "dcba"),
         ] {
-            let found = chosen(&all, &Query::parse(query.as_bytes()), 10 * DAY_MS);
+            let found = chosen(&all, &Query::parse(query), 10 * DAY_MS);
             assert_eq!(
                 String::from_iter(found.iter().map(|volume| &*volume.name)),
                 names,

@@ -5,10 +5,8 @@ use ballast_block::show::show_size;
 use maud::{Markup, html};
 
 use super::parts::{badge, more, nothing, prose, text, volume_link};
-use crate::jobs::Job;
-use crate::names::node_name;
-use crate::record::Volume;
-use crate::rewrites::phase_of;
+use crate::commands::{job, volume};
+use crate::output::node_name;
 use crate::ui::watch::Seen;
 
 /// One piece of work.
@@ -23,65 +21,73 @@ pub struct Item {
 }
 
 fn of_rebuild(replica: &v1::Replica) -> Option<Item> {
-    let it = replica.rebuild.as_ref()?;
+    let rebuild = replica.rebuild.as_ref()?;
     Some(Item {
         what: format!("Rebuild on {}", node_name(replica.node)),
         volume: replica.volume.clone(),
-        share: Some((it.done_bytes, it.done_bytes.saturating_add(it.left_bytes))),
-        progress: it.to_string(),
-        is_blocked: it.stall.is_some(),
+        share: Some((rebuild.done_bytes, rebuild.done_bytes.saturating_add(rebuild.left_bytes))),
+        progress: rebuild.to_string(),
+        is_blocked: rebuild.stall.is_some(),
     })
 }
 
 /// A move, with the share that its new replica has copied if that is among `rebuilding`.
-pub fn of_move(it: &v1::PlannedMove, rebuilding: &[v1::Replica]) -> Item {
+pub fn of_move(planned: &v1::PlannedMove, rebuilding: &[v1::Replica]) -> Item {
     let end =
         |word, node| if node == 0 { String::new() } else { format!(" {word} {}", node_name(node)) };
-    let copy =
-        rebuilding.iter().find(|copy| it.running && is_of_move(copy, it)).and_then(of_rebuild);
+    let copy = rebuilding
+        .iter()
+        .find(|copy| planned.running && is_of_move(copy, planned))
+        .and_then(of_rebuild);
     Item {
         what: format!(
             "Move{}{} ({}, {})",
-            end("from", it.from_node),
-            end("to", it.to_node),
-            it.reason,
-            show_size(it.bytes)
+            end("from", planned.from_node),
+            end("to", planned.to_node),
+            planned.reason,
+            show_size(planned.bytes)
         ),
-        volume: it.volume.clone(),
+        volume: planned.volume.clone(),
         share: copy.and_then(|copy| copy.share),
-        progress: it.progress.clone(),
-        is_blocked: it.blocked,
+        progress: planned.progress.clone(),
+        is_blocked: planned.blocked,
     }
 }
 
-fn is_of_move(replica: &v1::Replica, it: &v1::PlannedMove) -> bool {
+fn is_of_move(replica: &v1::Replica, planned: &v1::PlannedMove) -> bool {
     replica.state() == v1::ReplicaState::Filling
-        && [&replica.volume, &replica.volume_id].contains(&&it.volume)
+        && [&replica.volume, &replica.volume_id].contains(&&planned.volume)
 }
 
-fn of_rewrite(volume: &Volume) -> Option<Item> {
-    let it = volume.progress.as_ref()?;
-    let what = match phase_of(volume) {
-        "rolling-back" => "Rollback",
-        _ if volume.flattening => "Flatten",
-        _ => "Rekey",
+fn of_rewrite(volume: &v1::Volume) -> Option<Item> {
+    let progress = volume.progress.as_ref()?;
+    let what = match volume.flattening {
+        _ if volume::text::is_rolling_back(volume) => "Rollback",
+        true => "Flatten",
+        false => "Rekey",
     };
-    let (what, share) = (what.to_owned(), Some((it.percent.into(), 100)));
-    Some(Item { what, volume: volume.name.clone(), share, progress: it.text(), is_blocked: false })
+    let (what, share) = (what.to_owned(), Some((progress.percent.into(), 100)));
+    Some(Item {
+        what,
+        volume: volume.name.clone(),
+        share,
+        progress: volume::text::progress(progress),
+        is_blocked: false,
+    })
 }
 
-fn of_job(it: &v1::Job) -> Item {
-    let progress = Job::from(it.clone()).progress();
+fn of_job(job: &v1::Job) -> Item {
+    let progress = job::progress(job);
     Item {
-        what: format!("Job {}: {}, {}", it.number, it.kind, it.repository),
-        volume: it.name.clone(),
-        share: (it.size_bytes > 0).then_some((it.done_bytes, it.size_bytes)),
-        progress: if it.problem.is_empty() {
+        what: format!("Job {}: {}, {}", job.number, job.kind, job.repository),
+        volume: job.name.clone(),
+        share: (job.size_bytes > 0).then_some((job.done_bytes, job.size_bytes)),
+        progress: if job.problem.is_empty() {
             progress
         } else {
-            format!("{progress}: {}", it.problem)
+            format!("{progress}: {}", job.problem)
         },
-        is_blocked: !it.problem.is_empty(),
+        is_blocked: !job.problem.is_empty(),
     }
 }
 
@@ -135,7 +141,7 @@ pub fn list(seen: &Seen, items: &[Item]) -> Markup {
                     li {
                         div.line {
                             @match seen.survey.volume(volume) {
-                                Some(it) => (volume_link(&it.id, &it.name)),
+                                Some(known) => (volume_link(&known.id, &known.name)),
                                 None => span { (text(volume)) },
                             }
                             span { (text(what)) }

@@ -1,0 +1,261 @@
+//! `ballastctl backup`, and what a volume shows of its backups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ballast_api::json::non_empty;
+use ballast_api::v1;
+use ballast_api::v1::volume_source::Source;
+use ballast_block::show::{show_seconds, show_size};
+use ballast_tools::time::show_time;
+use clap::{Args, Subcommand};
+
+use super::job;
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::lookup::Named;
+use crate::once::request_id;
+use crate::output::{Field, joined, list, object, or_dash};
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = "To restore one:\n  \
+    ballastctl volume create db2 --from-backup offsite/db@latest --wait")]
+pub enum BackupCommand {
+    /// Back a volume up, with all that it holds when this command has returned
+    Create(Create),
+    /// List the backups in all repositories, in one, or those of one volume. Exit code 3: the list
+    /// may lack some
+    #[command(visible_alias = "ls")]
+    List {
+        /// REPOSITORY or REPOSITORY/NAME
+        backups: Option<String>,
+    },
+    /// Delete backups. For a day they can be brought back
+    Delete {
+        /// REPOSITORY/NAME@NUMBER, @TIME, @latest or @all
+        backups: String,
+        /// Free their space at once. This can't be undone
+        #[arg(long)]
+        now: bool,
+        /// Also if this cluster has not made them
+        #[arg(long)]
+        force: bool,
+    },
+    /// Bring deleted backups back
+    Undelete {
+        /// REPOSITORY/NAME@NUMBER, @TIME or @all
+        backups: String,
+    },
+    /// Read every byte of a volume's backups. Exit code 3: there is damage
+    Verify {
+        /// REPOSITORY/NAME
+        backups: String,
+    },
+    /// List the repositories that workers have told the cluster of
+    Repositories,
+    /// Make the cluster forget a repository that is gone, renamed or made anew. Its open jobs fail,
+    /// and each volume's next backup there copies everything. Nothing in it is deleted
+    Forget {
+        /// Its name
+        repository: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Create {
+    /// Name or id
+    #[arg(long, required_unless_present = "snapshot")]
+    volume: Option<String>,
+    /// In place of the volume: one of its snapshots, not older than its last backup
+    #[arg(long, conflicts_with = "volume")]
+    snapshot: Option<String>,
+    /// The repository, if there are several
+    #[arg(long, value_name = "REPOSITORY")]
+    to: Option<String>,
+    /// Copy everything, and build on nothing that the repository has
+    #[arg(long)]
+    new_series: bool,
+    /// Wait until it is stored
+    #[arg(long)]
+    wait: bool,
+}
+
+impl BackupCommand {
+    /// The volume or snapshot that must exist for the command.
+    pub fn subject(&self) -> Option<Named<'_>> {
+        let Self::Create(Create { volume, snapshot, .. }) = self else { return None };
+        volume.as_deref().map(Named::Volume).or(snapshot.as_deref().map(Named::Snapshot))
+    }
+
+    pub async fn run(&self, cx: &Context) -> Result<String, Failure> {
+        let client = &cx.client;
+        let named = |backups: &String| v1::NamedBackupsRequest {
+            request_id: request_id(),
+            backups: backups.clone(),
+        };
+        let (answer, waits) = match self {
+            Self::Create(create) => {
+                let source = create
+                    .volume
+                    .clone()
+                    .map(Source::Volume)
+                    .or(create.snapshot.clone().map(Source::Snapshot));
+                let request = v1::CreateBackupRequest {
+                    request_id: request_id(),
+                    source: Some(v1::VolumeSource { source }),
+                    repository: create.to.clone().unwrap_or_default(),
+                    new_series: create.new_series,
+                };
+                (client.create_backup(request).await?, create.wait)
+            }
+            &Self::Delete { ref backups, now, force } => {
+                let request = v1::DeleteBackupsRequest {
+                    request_id: request_id(),
+                    backups: backups.clone(),
+                    now,
+                    force,
+                };
+                (client.delete_backups(request).await?, true)
+            }
+            Self::Undelete { backups } => (client.undelete_backups(named(backups)).await?, true),
+            Self::Verify { backups } => (client.verify_backups(named(backups)).await?, true),
+            Self::List { backups } => return list_backups(cx, backups.clone()).await,
+            Self::Repositories => {
+                let answer = client.list_repositories(v1::ListRepositoriesRequest {}).await?;
+                return Ok(cx.show(&answer, || {
+                    list(["NAME", "ID", "WORKERS"], &answer.repositories, |known| {
+                        [known.name.clone(), known.id.clone(), or_dash(joined(&known.workers))]
+                    })
+                }));
+            }
+            Self::Forget { repository } => {
+                let request = v1::ByNameRequest { name: repository.clone() };
+                return Ok(show_removal(cx, client.forget_repository(request).await?));
+            }
+        };
+        job::follow(cx, answer, waits).await
+    }
+}
+
+/// The output for a repository that was forgotten, or a schedule that was deleted.
+pub fn show_removal(cx: &Context, answer: v1::ExistedResponse) -> String {
+    cx.show(&answer, || match answer.existed {
+        true => "done; its backups and snapshots stay\n".to_owned(),
+        false => "not there: nothing to do\n".to_owned(),
+    })
+}
+
+/// Without a name, lists the repositories that can be read, and then fails for the others.
+async fn list_backups(cx: &Context, named: Option<String>) -> Result<String, Failure> {
+    let mut asked = Vec::from_iter(named);
+    if asked.is_empty() {
+        let known = cx.client.list_repositories(v1::ListRepositoriesRequest {}).await?.repositories;
+        asked.extend(known.into_iter().map(|repository| repository.name));
+        // With none, the node says how to get one.
+        asked.extend(asked.is_empty().then(String::new));
+    }
+    let (mut all, mut problems) = (Vec::new(), Vec::new());
+    for backups in &asked {
+        let mut request =
+            v1::ListBackupsRequest { backups: backups.clone(), page_token: String::new() };
+        loop {
+            let page = match cx.renewed().list_backups(request.clone()).await {
+                Err(status) if asked.len() > 1 => {
+                    problems.push(format!("{backups} is not listed: {}", status.message()));
+                    break;
+                }
+                page => page?,
+            };
+            problems.extend(page.warnings);
+            all.extend(page.backups);
+            request.page_token = page.next_page_token;
+            if request.page_token.is_empty() {
+                break;
+            }
+        }
+    }
+    let began: BTreeMap<_, _> =
+        all.iter().rev().map(|backup| (backup.series.clone(), backup.time_ms)).collect();
+    all.sort_by_cached_key(|backup| {
+        (
+            backup.repository.clone(),
+            backup.name.clone(),
+            began[&backup.series],
+            backup.series.clone(),
+        )
+    });
+    let output = cx.show(&object!(backups: &all), || table(&all));
+    job::with_damage(output, (!problems.is_empty()).then(|| problems.join("; ")))
+}
+
+fn table(backups: &[v1::Backup]) -> String {
+    let mut series: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for backup in backups {
+        series.entry((&backup.repository, &backup.name)).or_default().insert(&backup.series);
+    }
+    list(["BACKUP", "VOLUME", "TIME", "SIZE", "ADDED", "STATE", "SCHEDULE"], backups, |backup| {
+        // The first column must name the backup.
+        let is_ambiguous = series[&(&backup.repository, &backup.name)].len() > 1;
+        let name = if is_ambiguous { &backup.series } else { &backup.name };
+        [
+            format!("{}/{name}@{}", backup.repository, backup.number),
+            non_empty(&backup.claim).unwrap_or(&backup.name).clone(),
+            show_time(backup.time_ms),
+            show_size(backup.size_bytes),
+            show_size(backup.added_bytes),
+            if backup.is_final { "final".to_owned() } else { backup.state.clone() },
+            or_dash(non_empty(&backup.schedule)),
+        ]
+    })
+}
+
+/// The time of a volume's newest good backup in any repository.
+pub fn last_ms(backups: &v1::VolumeBackups) -> Option<u64> {
+    backups.series.iter().filter_map(|series| series.good_ms).max()
+}
+
+pub fn time_or_never(time_ms: Option<u64>) -> String {
+    time_ms.map_or("never".to_owned(), show_time)
+}
+
+/// The fields of `volume show` about backups.
+pub fn volume_fields(backups: &v1::VolumeBackups) -> Vec<Field> {
+    let mut shown = backups.standby.as_ref().map_or_default(standby_fields);
+    let (from, number) = (&backups.restored_from, backups.restored_number);
+    if backups.standby.is_none() && !from.is_empty() && number > 0 {
+        let job = backups.restoring_job;
+        let job = job.map_or_default(|job| format!(", not done yet: `ballastctl job wait {job}`"));
+        shown.push(("From backup", format!("{from} (number {number}){job}")));
+    }
+    shown.extend(joined(&backups.schedules).map(|names| ("Schedules", names)));
+    shown.extend(backups.series.is_empty().then(|| ("Last backup", time_or_never(None))));
+    for series in &backups.series {
+        let (time, repository) = (time_or_never(series.good_ms), &series.repository);
+        let problem = non_empty(&series.problem)
+            .map_or_default(|problem| format!("; the last attempt: {problem}"));
+        shown.push(("Last backup", format!("{time}, {repository}{problem}")));
+        if let Some(test) = &series.test {
+            let passed = format!("passed in {}", show_seconds(test.seconds));
+            let outcome = non_empty(&test.problem).unwrap_or(&passed);
+            shown.push(("Restore test", format!("{}, {outcome}", show_time(test.at_ms))));
+        }
+    }
+    shown
+}
+
+fn standby_fields(standby: &v1::Standby) -> Vec<Field> {
+    let series = format!("{}/{}", standby.repository, standby.series);
+    if standby.demoted {
+        return vec![("Demoted", format!("no host may have it; its backups are {series}"))];
+    }
+    let data = match (standby.time_ms, standby.backup, non_empty(&standby.snapshot)) {
+        (Some(time_ms), Some(number), Some(snapshot)) => {
+            format!("{}, backup {number}, as snapshot {snapshot}", show_time(time_ms))
+        }
+        (_, None, Some(snapshot)) => format!("still its own, as snapshot {snapshot}"),
+        _ => "none yet".to_owned(),
+    };
+    let age = format!("{series}; behind after {}", show_seconds(standby.max_age_seconds));
+    let mut all = vec![("Standby of", age), ("Its data", data)];
+    all.extend(non_empty(&standby.problem).cloned().map(|problem| ("Behind", problem)));
+    all
+}

@@ -1,0 +1,335 @@
+//! `ballastctl cluster`: creation, the feature level, settings, certificates and TLS.
+
+use std::path::PathBuf;
+use std::time::{Duration, UNIX_EPOCH};
+
+use ballast_api::{Client, v1};
+use ballast_block::attributes::Attribute;
+use ballast_block::{ClusterId, Level};
+use ballast_cluster::security::Traffic;
+use ballast_secure::{Authority, Identity, Key, Order, Role};
+use ballast_tools::table::fields;
+use ballast_tools::time::show_time;
+use clap::{Args, Subcommand};
+
+use super::trash;
+use crate::amounts::attribute_parser;
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{joined, list, object, or_dash};
+
+const DAY_SECONDS: u64 = 24 * 3600;
+
+#[derive(Debug, Subcommand)]
+pub enum ClusterCommand {
+    /// Make a new cluster of one node that waits without a pool; the others then join it
+    #[command(
+        after_help = "Give it once, for a cluster that has never had a node. It goes to the \
+        first endpoint only, and formats that node's empty disks."
+    )]
+    Create,
+    /// Show the feature level, which rises by itself a day after the last node was updated
+    #[command(
+        after_help = "What the next level brings is used from then on, and no node can go back to a \
+        program that does not know it.\n\n\
+        Example:\n  ballastctl cluster level --raise"
+    )]
+    Level {
+        /// Raise it now
+        #[arg(long)]
+        raise: bool,
+        /// Do not wait for this node or its pools, which are gone for good; may be repeated
+        #[arg(long, value_name = "NODE", requires = "raise")]
+        without: Vec<String>,
+    },
+    /// Change a setting of the cluster
+    #[command(subcommand)]
+    Set(Setting),
+    /// Make the CA that signs the cluster's certificates
+    InitCa(InitCa),
+    /// Make or renew a certificate
+    Issue(Issue),
+    /// Show what has TLS and who is revoked; require TLS, or allow plain text
+    Tls {
+        #[command(subcommand)]
+        command: Option<TlsCommand>,
+    },
+    /// Keep somebody out, with all certificates, and close their connections
+    Revoke(Revoke),
+    /// Let in the certificates that were issued after a revocation
+    Readmit(Readmit),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Setting {
+    /// Have the trash keep every volume that is deleted from now on; `trash list` shows the time
+    KeepDeleted {
+        /// For how long at least: 24h, 7d, or 0
+        #[arg(value_parser = attribute_parser(Attribute::KeepDeleted))]
+        time: String,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Whoever has that folder can get at every volume: keep it off the nodes.\n\n\
+    Example:\n  ballastctl cluster init-ca --cluster 0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21 --out ca"
+)]
+pub struct InitCa {
+    /// The cluster's id: `cluster` in the nodes' files
+    #[arg(long, value_name = "UUID")]
+    cluster: uuid::Uuid,
+    /// The folder for its certificate and key
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+}
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Example:\n  ballastctl cluster issue node node-a --address 10.0.0.1 --ca ca --out node-a"
+)]
+pub struct Issue {
+    /// node, host, admin, reader, controller or backup
+    role: Role,
+    /// The node's name, the host's as in its leases, or that of a person or program
+    name: String,
+    /// The folder that `cluster init-ca` has made
+    #[arg(long, value_name = "DIR")]
+    ca: PathBuf,
+    /// The folder for ca.pem, cert.pem and key.pem; the CAs that it has stay trusted
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+    /// An IP address or name of the node, for clients that check it, such as QEMU; may be repeated
+    #[arg(long, value_name = "HOST", value_delimiter = ',')]
+    address: Vec<String>,
+    /// How long it lasts
+    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u64).range(1..=3650))]
+    days: u64,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum TlsCommand {
+    /// Refuse plain text from now on; refused while such a connection is plain
+    Require {
+        /// peers, admin or hosts
+        traffic: Traffic,
+        /// Close the plain connections, and do not wait for nodes that are down
+        #[arg(long)]
+        force: bool,
+    },
+    /// Take plain text again, except on nodes whose files require TLS
+    Allow {
+        /// peers, admin or hosts
+        traffic: Traffic,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Revoke {
+    /// ROLE/NAME, such as host/web-1
+    identity: Identity,
+    /// For a node: even if volumes stop without it
+    #[arg(long)]
+    force: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct Readmit {
+    /// ROLE/NAME, such as host/web-1
+    identity: Identity,
+    /// Take those issued from this second on, as `date +%s` prints it; 0 takes all
+    #[arg(long, value_name = "SECONDS")]
+    since: Option<u32>,
+}
+
+impl ClusterCommand {
+    pub async fn run(&self, cx: &Context) -> Result<String, Failure> {
+        match self {
+            Self::Create => {
+                let answer = cx.client.create_cluster().await?;
+                Ok(cx.show(&answer, || match answer.existed {
+                    false => "created the cluster: other nodes can join now\n".into(),
+                    true => "the node is in a cluster already\n".into(),
+                }))
+            }
+            Self::Level { raise, without } => {
+                let request = v1::ClusterLevelRequest { raise: *raise, without: without.clone() };
+                let answer = cx.client.cluster_level(request).await?;
+                Ok(cx.show(&answer, || level_text(&answer)))
+            }
+            Self::Set(Setting::KeepDeleted { time }) => {
+                cx.client
+                    .set_keep_deleted(v1::SetKeepDeletedRequest { time: time.clone() })
+                    .await?;
+                let seconds =
+                    Attribute::KeepDeleted.parse(time).expect("the flag's parser has checked it");
+                let seconds = seconds.unwrap_or(0);
+                Ok(cx.show(&object!(keep_deleted_seconds: seconds), || {
+                    trash::keep_deleted_text(seconds)
+                }))
+            }
+            Self::Tls { command: None } => {
+                let security = cx.client.get_security(v1::GetSecurityRequest {}).await?;
+                Ok(cx.show(&security, || security_text(&security)))
+            }
+            Self::Tls { command: Some(command) } => command.run(cx).await,
+            Self::InitCa(command) => command.run(cx),
+            Self::Issue(command) => command.run(cx),
+            Self::Revoke(command) => command.run(cx).await,
+            Self::Readmit(command) => command.run(cx).await,
+        }
+    }
+}
+
+fn level_text(answer: &v1::ClusterLevelResponse) -> String {
+    let v1::ClusterLevelResponse { level, next, in_the_way } = answer;
+    if *next == 0 {
+        return format!("level {level}, the newest\n");
+    }
+    if in_the_way.is_empty() && *level < Level::OLDEST.0 {
+        return format!(
+            "level {level}; {next} comes with --raise, or by itself if the nodes run this release\n"
+        );
+    }
+    if in_the_way.is_empty() {
+        return format!(
+            "level {level}; {next} comes by itself when all nodes have run for a day, or now with \
+                 --raise\n"
+        );
+    }
+    let in_the_way: String = in_the_way.iter().map(|cause| format!("  {cause}\n")).collect();
+    format!("level {level}; in the way of {next}:\n{in_the_way}")
+}
+
+fn now() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs())
+}
+
+impl InitCa {
+    fn run(&self, cx: &Context) -> Result<String, Failure> {
+        Authority::new(ClusterId(self.cluster), Key::generate()?, now())?.write(&self.out)?;
+        let (cluster_id, folder) = (self.cluster.to_string(), self.out.display().to_string());
+        Ok(cx.show(&object!(cluster_id, folder), || {
+            format!("made a CA for cluster {cluster_id} in {folder}: keep it off the nodes\n")
+        }))
+    }
+}
+
+impl Issue {
+    fn run(&self, cx: &Context) -> Result<String, Failure> {
+        let (identity, lifetime) = (Identity::new(self.role, &self.name)?, self.days * DAY_SECONDS);
+        let (addresses, issued) = (self.address.clone(), now());
+        let order = Order { identity, addresses, issued, lifetime: Duration::from_secs(lifetime) };
+        Authority::read(&self.ca)?.issue(&order, &Key::generate()?)?.write(&self.out)?;
+        let (identity, folder) = (order.identity.to_string(), self.out.display().to_string());
+        let expires_at_ms = (issued + lifetime) * 1000;
+        Ok(cx.show(&object!(identity, expires_at_ms, folder), || {
+            format!(
+                "{folder} has a certificate for {identity} until {}\n",
+                show_time(expires_at_ms)
+            )
+        }))
+    }
+}
+
+impl TlsCommand {
+    async fn run(&self, cx: &Context) -> Result<String, Failure> {
+        let (traffic, required, force) = match self {
+            Self::Require { traffic, force } => (traffic.name(), true, *force),
+            Self::Allow { traffic } => (traffic.name(), false, false),
+        };
+        let request = v1::RequireTlsRequest { traffic: traffic.to_owned(), required, force };
+        cx.client.require_tls(request).await?;
+        Ok(cx.show(&object!(traffic, required), || match required {
+            true => format!("TLS is required for {traffic}\n"),
+            false => {
+                format!("plain text is allowed for {traffic} on the nodes with `require = false`\n")
+            }
+        }))
+    }
+}
+
+impl Revoke {
+    async fn run(&self, cx: &Context) -> Result<String, Failure> {
+        // This comes first, because the caller may be the one who is revoked.
+        let doubt = doubt(&cx.client, &self.identity).await;
+        let revoked = self.identity.to_string();
+        cx.client
+            .revoke(v1::RevokeRequest { identity: revoked.clone(), force: self.force })
+            .await?;
+        doubt.iter().for_each(|doubt| eprintln!("warning: {doubt}"));
+        Ok(cx.show(&object!(revoked), || {
+            format!("no certificate of {revoked} counts until `ballastctl cluster readmit`\n")
+        }))
+    }
+}
+
+/// Why a revocation may keep out nobody.
+async fn doubt(client: &Client, identity: &Identity) -> Option<String> {
+    let known = client.get_security(v1::GetSecurityRequest {}).await.ok()?;
+    let name = identity.name();
+    let request = v1::ListLeasesRequest { host: name.to_owned(), ..Default::default() };
+    let lacks = match identity.role() {
+        Role::Host if client.list_leases(request).await.ok()?.leases.is_empty() => "has no lease",
+        Role::Node if known.nodes.iter().all(|node| node.node != name) => "is not in the cluster",
+        _ if Traffic::ALL.into_iter().all(|traffic| requires(&known, traffic)) => return None,
+        _ => return Some("plain text is allowed, so its holder needs no certificate".to_owned()),
+    };
+    Some(format!("{identity} {lacks}: check its spelling, and its capitals"))
+}
+
+impl Readmit {
+    async fn run(&self, cx: &Context) -> Result<String, Failure> {
+        let readmitted = self.identity.to_string();
+        let since_ms = self.since.map(|seconds| u64::from(seconds) * 1000);
+        let request = v1::ReadmitRequest { identity: readmitted.clone(), since_ms };
+        let was_revoked = cx.client.readmit(request).await?.was_revoked;
+        Ok(cx.show(&object!(readmitted, was_revoked), || match was_revoked {
+            false => format!("{readmitted} is not revoked\n"),
+            true => format!(
+                "{readmitted} is readmitted: `ballastctl cluster tls` shows which certificates count\n"
+            ),
+        }))
+    }
+}
+
+/// Whether hosts need TLS on every node that answers. False if that can't be found out.
+pub async fn hosts_need_tls(client: &Client) -> bool {
+    let security = client.get_security(v1::GetSecurityRequest {}).await;
+    security.is_ok_and(|security| requires(&security, Traffic::Hosts))
+}
+
+fn requires(security: &v1::GetSecurityResponse, traffic: Traffic) -> bool {
+    let mut answering = security.nodes.iter().filter(|node| node.answers).peekable();
+    security.required.iter().any(|name| name == traffic.name())
+        || answering.peek().is_some() && answering.all(|node| node.requires)
+}
+
+fn security_text(security: &v1::GetSecurityResponse) -> String {
+    let head = fields(&[
+        ("Asked as", security.caller.clone()),
+        ("Cluster requires TLS for", or_dash(joined(&security.required))),
+    ]);
+    let header = ["NODE", "CERTIFICATE UNTIL", "FILE REQUIRES", "PLAIN CONNECTIONS", "PLAIN HOSTS"];
+    let nodes = list(header, &security.nodes, |node| {
+        let plain = node.plain.iter().map(|(traffic, count)| format!("{count} {traffic}"));
+        let until = if node.answers { "no certificate" } else { "no answer" }.to_owned();
+        [
+            node.node.clone(),
+            node.expires_at_ms.map_or(until, show_time),
+            if node.requires { "TLS" } else { "-" }.to_owned(),
+            or_dash(joined(plain)),
+            or_dash(joined(&node.plain_hosts)),
+        ]
+    });
+    if security.revocations.is_empty() {
+        return format!("{head}\n{nodes}");
+    }
+    let header = ["REVOKED", "AT", "CERTIFICATES THAT COUNT"];
+    let revocations = list(header, &security.revocations, |revocation| {
+        let since = |ms| format!("issued from {}", show_time(ms));
+        let counts = revocation.readmitted_from_ms.map_or("none".to_owned(), since);
+        [revocation.identity.clone(), show_time(revocation.at_ms), counts]
+    });
+    format!("{head}\n{nodes}\n{revocations}")
+}

@@ -1,0 +1,111 @@
+//! `ballastctl plan`, and the wait for a node or pool to be emptied.
+
+use ballast_api::v1;
+use ballast_block::show::show_size;
+use clap::{Args, Subcommand};
+
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{list, node_name, or_dash};
+use crate::wait::{Poll, SLOW_POLL, Wait, wait_until};
+
+#[derive(Debug, Subcommand)]
+pub enum PlanCommand {
+    /// Begin no more repairs, drains or other moves; those under way go on
+    Pause,
+    /// End the pause
+    Resume,
+}
+
+#[derive(Debug, Args)]
+pub struct Emptying {
+    /// Only show what would move where
+    #[arg(long, conflicts_with = "wait")]
+    pub dry_run: bool,
+    /// Wait until it is empty, or all that is left has been blocked for --timeout
+    #[arg(long)]
+    wait: bool,
+}
+
+pub async fn run(cx: &Context, command: Option<&PlanCommand>) -> Result<String, Failure> {
+    if let Some(command) = command {
+        let paused = matches!(command, PlanCommand::Pause);
+        cx.client.pause_planner(v1::PausePlannerRequest { paused }).await?;
+    }
+    let plan = cx.client.get_plan(v1::GetPlanRequest::default()).await?;
+    Ok(cx.show_named(&plan, || text(&plan)).await)
+}
+
+impl Emptying {
+    /// Shows the moves off a node or one of its pools, or waits until there are none.
+    pub async fn follow(
+        &self,
+        cx: &Context,
+        node: &str,
+        pool_id: Option<String>,
+    ) -> Result<String, Failure> {
+        let request =
+            v1::GetPlanRequest { drain_of: node.to_owned(), pool_id, ..Default::default() };
+        let plan = if self.wait {
+            let wait = Wait::new(cx.options.timeout, SLOW_POLL).through_outages();
+            wait_until(wait, async || poll_empty(cx, &request).await).await?
+        } else {
+            cx.renewed().get_plan(request).await?
+        };
+        Ok(cx.show_named(&plan, || text(&plan)).await)
+    }
+}
+
+async fn poll_empty(
+    cx: &Context,
+    emptied: &v1::GetPlanRequest,
+) -> Result<Poll<v1::GetPlanResponse>, Failure> {
+    let not_empty = |why: &str| {
+        let pool = emptied.pool_id.as_ref().map_or_default(|id| format!("pool {id} of "));
+        format!("{pool}node {} is not empty (see `ballastctl plan`): {why}", emptied.drain_of)
+    };
+    let client = cx.renewed();
+    let plan = client.get_plan(emptied.clone()).await?;
+    let found = client.get_node(v1::GetNodeRequest { node: emptied.drain_of.clone() }).await?;
+    let is_ended = match &emptied.pool_id {
+        Some(id) => found.pools.iter().any(|pool| pool.id == *id && !pool.retired),
+        None => found.node.is_some_and(|node| !node.draining),
+    };
+    // A move that waits for its turn behind a blocked move gets no further either.
+    let is_stuck = plan.moves.iter().any(|planned| planned.blocked)
+        && plan.moves.iter().all(|planned| planned.blocked || !planned.running);
+    let progress = plan.to_string();
+    match is_stuck {
+        _ if is_ended => Err(Failure::Failed(not_empty("the drain was ended"))),
+        _ if plan.moves.is_empty() => Ok(Poll::Done(plan)),
+        true => Ok(Poll::Stalled(progress.clone(), Failure::Unfinished(not_empty(&progress)))),
+        false => Ok(Poll::Advancing(progress)),
+    }
+}
+
+pub fn text(plan: &v1::GetPlanResponse) -> String {
+    let paused = if plan.paused { "the planner is paused\n" } else { "" };
+    if plan.moves.is_empty() {
+        return format!("nothing is left to move\n{paused}");
+    }
+    let place = |node: u32, shard: Option<u32>| {
+        let shard = shard.map_or_default(|number| format!(" (shard-{number})"));
+        or_dash((node != 0).then(|| node_name(node) + &shard))
+    };
+    let moves =
+        list(["VOLUME", "REASON", "FROM", "TO", "SIZE", "PROGRESS"], &plan.moves, |planned| {
+            [
+                match planned.clones {
+                    0 => planned.volume.clone(),
+                    1 => format!("{} (and 1 clone)", planned.volume),
+                    clones => format!("{} (and {clones} clones)", planned.volume),
+                },
+                planned.reason.clone(),
+                place(planned.from_node, planned.from_shard),
+                place(planned.to_node, planned.to_shard),
+                show_size(planned.bytes),
+                planned.progress.clone(),
+            ]
+        });
+    format!("{moves}\n{plan}\n{paused}")
+}

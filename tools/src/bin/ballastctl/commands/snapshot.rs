@@ -1,0 +1,371 @@
+//! `ballastctl snapshot`.
+
+use ballast_api::json::non_empty;
+use ballast_api::v1;
+use ballast_block::show::show_size;
+use ballast_tools::table::fields;
+use ballast_tools::time::show_time;
+use clap::{Args, Subcommand};
+
+use super::snapshot_group::{self, GroupCommand};
+use super::{connect, lease, verify};
+use crate::context::Context;
+use crate::failure::{Failure, required};
+use crate::lookup::Named;
+use crate::once::{Kind, Once};
+use crate::output::{exact_size, existed_note, list, natural_key, object, or_dash, some_names};
+use crate::prompt::Prompt;
+
+const CREATE_HELP: &str = "\
+Hosts go on meanwhile. The snapshot has every write that was acknowledged before the command, like a
+disk after a power failure. For a group, writes wait a moment, and each snapshot is named
+NAME-VOLUME.
+
+Examples:
+  ballastctl snapshot create db-monday --volume db
+  ballastctl snapshot create shop-monday --volume shop-data --volume shop-log
+  ballastctl volume rollback db --to db-monday
+  ballastctl volume create db-again --from-snapshot db-monday";
+
+const LIST_HELP: &str = "\
+HELD is what the volume has overwritten or trimmed and no newer snapshot needs, on each replica.
+Deleting a volume's oldest snapshot frees that much, deleting another one at most that much.";
+
+const ATTACH_HELP: &str = "\
+The volume's own leases and writers are not affected. The snapshot is not deleted while a host has a
+lease of it.
+
+Examples:
+  ballastctl snapshot attach db-monday --host host-1
+  nbdcopy nbd://10.0.0.1:10809/db@ro,lease=41,snapshot=db-monday db-monday.raw";
+
+#[derive(Debug, Subcommand)]
+pub enum SnapshotCommand {
+    /// Keep a volume's contents as they are now
+    #[command(after_help = CREATE_HELP)]
+    Create {
+        /// 1 to 63 of a-z, 0-9 and '-'; unique in the cluster
+        name: String,
+        /// The volume's name or id; several are cut at one moment, as a group
+        #[arg(long, required = true, value_delimiter = ',')]
+        volume: Vec<String>,
+        /// Succeed if the volume has a snapshot or group of that name already, however old it is
+        #[arg(long)]
+        if_absent: bool,
+        /// The default, which scripts for release 0.2.0 ask for
+        #[arg(long, hide = true, conflicts_with = "if_absent")]
+        new: bool,
+    },
+    /// List all snapshots, or those of a volume
+    #[command(visible_alias = "ls", after_help = LIST_HELP)]
+    List {
+        /// The volume's name or id; a name also means deleted volumes that had it
+        #[arg(long)]
+        volume: Option<String>,
+        /// Also deleted snapshots that still hold space, as those do that clones read
+        #[arg(long)]
+        all: bool,
+    },
+    /// Show a snapshot, its clones and its readers
+    #[command(visible_alias = "get")]
+    Show {
+        /// Name or id
+        snapshot: String,
+    },
+    /// List, show and delete groups of snapshots
+    #[command(subcommand)]
+    Group(GroupCommand),
+    /// List what has changed since an older snapshot
+    Diff(Diff),
+    /// Delete a snapshot, for good; its clones stay, and one that is gone is no failure
+    Delete {
+        /// Name or id
+        snapshot: String,
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
+        /// Also while hosts read it: their leases end
+        #[arg(long)]
+        force: bool,
+    },
+    /// Read all that a snapshot reads from the disks of its replicas, and repair what is damaged
+    #[command(after_help = verify::HELP)]
+    Verify {
+        /// Name or id
+        snapshot: String,
+    },
+    /// Let a host read a snapshot, and print the NBD export that it is to open
+    #[command(after_help = ATTACH_HELP)]
+    Attach {
+        /// Name or id
+        snapshot: String,
+        /// Who is to read it: letters, digits, '.', '-' and '_'
+        #[arg(long)]
+        host: String,
+    },
+    /// End a host's lease of a snapshot; one that is not there is no failure
+    #[command(after_help = "Example:\n  ballastctl snapshot detach db-monday --host host-1")]
+    Detach {
+        /// Name or id
+        snapshot: String,
+        /// Whose
+        #[arg(long)]
+        host: String,
+        /// Only the lease with this epoch
+        #[arg(long, default_value_t = 0, hide_default_value = true)]
+        epoch: u64,
+    },
+    /// Says which commands restore a snapshot
+    #[command(hide = true, alias = "restore")]
+    Rollback {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        ignored: Vec<String>,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "What was written again with the same bytes is listed, too.\n\n\
+    Example:\n  ballastctl snapshot diff db-tuesday --since db-monday")]
+pub struct Diff {
+    /// Name or id
+    snapshot: String,
+    /// An older snapshot of the same volume; by its id, also one of the last 32 that were deleted
+    /// [default: list all data]
+    #[arg(long, value_name = "SNAPSHOT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    since: Option<String>,
+    /// Only the sums
+    #[arg(long)]
+    summary: bool,
+}
+
+impl SnapshotCommand {
+    pub fn prompt(&self) -> Option<Prompt<'_>> {
+        let (Self::Delete { snapshot: name, yes: false, .. }
+        | Self::Group(GroupCommand::Delete { group: name, yes: false, .. })) = self
+        else {
+            return None;
+        };
+        let question = format!("Snapshot {name:?} will be lost. Type its name to delete it");
+        Some(Prompt::new(question, name, format!("snapshot {name:?} was not deleted")))
+    }
+
+    /// The volume or snapshot that must exist for the command.
+    pub fn subject(&self) -> Option<Named<'_>> {
+        match self {
+            Self::Create { volume, .. } if volume.len() == 1 => Some(Named::Volume(&volume[0])),
+            Self::List { volume, .. } => volume.as_deref().map(Named::Volume),
+            Self::Show { snapshot }
+            | Self::Verify { snapshot }
+            | Self::Attach { snapshot, .. }
+            | Self::Diff(Diff { snapshot, .. }) => Some(Named::Snapshot(snapshot)),
+            _ => None,
+        }
+    }
+
+    pub async fn run(&self, cx: &Context) -> Result<String, Failure> {
+        match self {
+            Self::Create { name, volume, if_absent, .. } => match volume.as_slice() {
+                [volume] => create(cx, name, volume, *if_absent).await,
+                volumes => snapshot_group::create(cx, name, volumes, *if_absent).await,
+            },
+            Self::List { volume, all: with_deleted } => {
+                let request = v1::ListSnapshotsRequest {
+                    volume: volume.clone().unwrap_or_default(),
+                    with_space: true,
+                    with_deleted: *with_deleted,
+                    ..Default::default()
+                };
+                let snapshots = cx.client.all_snapshots(request).await?;
+                Ok(cx.show(&object!(snapshots), || table(&snapshots)))
+            }
+            Self::Show { snapshot } => {
+                let snapshot = snapshot.clone();
+                let request = v1::GetSnapshotRequest { snapshot, fresh: false, with_space: true };
+                let answer = cx.client.get_snapshot(request).await?;
+                let snapshot = required(answer.snapshot.as_ref(), "snapshot")?;
+                Ok(cx.show(&answer, || detail(snapshot)))
+            }
+            Self::Delete { snapshot, force, .. } => {
+                let request =
+                    v1::DeleteSnapshotRequest { snapshot: snapshot.clone(), force: *force };
+                let answer = cx.client.delete_snapshot(request).await?;
+                if !answer.deleted {
+                    Named::Snapshot(snapshot).warn_of_deletion(&cx.client).await;
+                }
+                Ok(cx.show(&answer, || deleted_text(answer.deleted, &answer.clones)))
+            }
+            Self::Detach { snapshot, host, epoch } => {
+                let (snapshot, host) = (snapshot.clone(), host.clone());
+                let request = v1::ReleaseSnapshotLeaseRequest { snapshot, host, epoch: *epoch };
+                let answer = cx.client.release_snapshot_lease(request).await?;
+                Ok(cx.show(&answer, || lease::released_text(answer.released)))
+            }
+            Self::Attach { snapshot, host } => attach(cx, snapshot.clone(), host.clone()).await,
+            Self::Verify { snapshot } => verify::run(cx, Named::Snapshot(snapshot)).await,
+            Self::Group(command) => command.run(cx).await,
+            Self::Diff(command) => command.run(cx).await,
+            Self::Rollback { .. } => Err(Failure::Usage(
+                "to restore a snapshot, roll its volume back: `ballastctl volume rollback VOLUME \
+                 --to SNAPSHOT`; or make a new volume: `ballastctl volume create NAME \
+                 --from-snapshot SNAPSHOT`"
+                    .to_owned(),
+            )),
+        }
+    }
+}
+
+async fn create(
+    cx: &Context,
+    name: &str,
+    volume: &str,
+    if_absent: bool,
+) -> Result<String, Failure> {
+    let once = Once::begin(&cx.client, Kind::Snapshot, name, if_absent).await?;
+    let (volume, name, request_id) = (volume.to_owned(), name.to_owned(), once.request_id.clone());
+    let request = v1::CreateSnapshotRequest { volume, name, request_id };
+    let answer = cx.client.create_snapshot(request).await.map_err(|status| once.explain(status))?;
+    let snapshot = required(answer.snapshot, "snapshot")?;
+    let existed = once.judge(&snapshot.id, answer.existed)?;
+    Ok(cx.show(&object!(snapshot, existed), || summary(&snapshot) + existed_note(existed)))
+}
+
+async fn attach(cx: &Context, snapshot: String, host: String) -> Result<String, Failure> {
+    let request = v1::AcquireSnapshotLeaseRequest { snapshot, host };
+    let answer = cx.client.acquire_snapshot_lease(request).await?;
+    let (lease, snapshot) =
+        (required(answer.lease, "lease")?, required(answer.snapshot, "snapshot")?);
+    // The name of a deleted volume may be another's by now.
+    let volume = if snapshot.volume_deleted { &snapshot.volume_id } else { &snapshot.volume };
+    let export = format!("{volume}@ro,lease={},snapshot={}", lease.epoch, snapshot.name);
+    // The lease is granted, and must be shown even without an address.
+    let nodes = cx.client.list_nodes(v1::ListNodesRequest {}).await.unwrap_or_default().nodes;
+    let uri = connect::nbd_server(&nodes, None).map(|server| format!("nbd://{server}/{export}"));
+    Ok(cx.show(&object!(snapshot, lease, export, uri), || {
+        let mut shown = vec![
+            ("Snapshot", snapshot.name.clone()),
+            ("Host", lease.host.clone()),
+            ("Epoch", lease.epoch.to_string()),
+            ("Acquired", show_time(lease.acquired_at_ms)),
+            ("NBD export", export.clone()),
+        ];
+        shown.extend(uri.iter().map(|uri| ("NBD URI", uri.clone())));
+        fields(&shown)
+    }))
+}
+
+impl Diff {
+    async fn run(&self, cx: &Context) -> Result<String, Failure> {
+        let (snapshot, since) = (self.snapshot.clone(), self.since.clone().unwrap_or_default());
+        let mut request = v1::ListChangedBlocksRequest { snapshot, since, offset_bytes: 0 };
+        let (mut data_bytes, mut hole_bytes) = (0, 0);
+        let mut extents = (!self.summary).then(Vec::new);
+        let size_bytes = loop {
+            let page = cx.renewed().list_changed_blocks(request).await?;
+            for extent in page.extents {
+                *(if extent.hole { &mut hole_bytes } else { &mut data_bytes }) +=
+                    extent.length_bytes;
+                if let Some(extents) = &mut extents {
+                    append(extents, extent);
+                }
+            }
+            if page.next_offset_bytes >= page.size_bytes {
+                break page.size_bytes;
+            }
+            // A name may pass to another snapshot between two pages.
+            let (snapshot, since) = (page.snapshot_id, page.since_id);
+            request = v1::ListChangedBlocksRequest {
+                snapshot,
+                since,
+                offset_bytes: page.next_offset_bytes,
+            };
+        };
+        Ok(cx.show(&object!(size_bytes, data_bytes, hole_bytes, extents), || {
+            let rows = extents.as_ref().filter(|all| !all.is_empty()).map_or_default(|all| {
+                list(["OFFSET", "LENGTH", "KIND"], all, |extent| {
+                    let kind = if extent.hole { "hole" } else { "data" };
+                    [
+                        extent.offset_bytes.to_string(),
+                        extent.length_bytes.to_string(),
+                        kind.to_owned(),
+                    ]
+                })
+            });
+            let [data, holes, size] = [data_bytes, hole_bytes, size_bytes].map(show_size);
+            format!("{rows}{data} of data and {holes} of new holes, in {size}\n")
+        }))
+    }
+}
+
+/// Coalesces an extent with the last one, if the two are adjacent and of one kind.
+fn append(extents: &mut Vec<v1::ChangedExtent>, next: v1::ChangedExtent) {
+    match extents.last_mut() {
+        Some(last)
+            if last.offset_bytes + last.length_bytes == next.offset_bytes
+                && last.hole == next.hole =>
+        {
+            last.length_bytes += next.length_bytes;
+        }
+        _ => extents.push(next),
+    }
+}
+
+pub fn volume_name(snapshot: &v1::Snapshot) -> String {
+    format!("{}{}", snapshot.volume, if snapshot.volume_deleted { " (deleted)" } else { "" })
+}
+
+fn summary(snapshot: &v1::Snapshot) -> String {
+    let mut shown = vec![
+        ("Name", snapshot.name.clone()),
+        ("Id", snapshot.id.clone()),
+        ("Volume", format!("{}, {}", volume_name(snapshot), snapshot.volume_id)),
+        ("Size", exact_size(snapshot.size_bytes)),
+        ("Held", or_dash(snapshot.held_bytes.map(show_size))),
+        ("Phase", snapshot.phase_name().to_owned()),
+        ("Created", show_time(snapshot.created_at_ms)),
+    ];
+    if !snapshot.clones.is_empty() {
+        shown.push(("Clones", snapshot.clones.join(", ")));
+    }
+    fields(&shown)
+}
+
+fn detail(snapshot: &v1::Snapshot) -> String {
+    if snapshot.leases.is_empty() {
+        return summary(snapshot);
+    }
+    let readers = list(["READ BY", "EPOCH", "ACQUIRED"], &snapshot.leases, |lease| {
+        [lease.host.clone(), lease.epoch.to_string(), show_time(lease.acquired_at_ms)]
+    });
+    format!("{}\n{readers}", summary(snapshot))
+}
+
+fn table(snapshots: &[v1::Snapshot]) -> String {
+    let mut snapshots = Vec::from_iter(snapshots);
+    // The sort is stable, so each volume's snapshots stay oldest first.
+    snapshots.sort_by_cached_key(|snapshot| natural_key(&volume_name(snapshot)));
+    let header = ["NAME", "VOLUME", "SIZE", "HELD", "PHASE", "CLONES", "READERS", "CREATED", "ID"];
+    list(header, snapshots, |snapshot| {
+        [
+            or_dash(non_empty(&snapshot.name)),
+            volume_name(snapshot),
+            show_size(snapshot.size_bytes),
+            or_dash(snapshot.held_bytes.map(show_size)),
+            snapshot.phase_name().to_owned(),
+            snapshot.clones.len().to_string(),
+            snapshot.leases.len().to_string(),
+            show_time(snapshot.created_at_ms),
+            snapshot.id.clone(),
+        ]
+    })
+}
+
+pub fn deleted_text(deleted: bool, clones: &[String]) -> String {
+    match (deleted, clones) {
+        (false, _) => "not there: nothing to delete\n".to_owned(),
+        (true, []) => "deleted\n".to_owned(),
+        (true, clones) => format!(
+            "deleted; its space stays in use until its clones are deleted or flattened: {}\n",
+            some_names(clones)
+        ),
+    }
+}

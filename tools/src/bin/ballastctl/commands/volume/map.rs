@@ -1,0 +1,180 @@
+//! `ballastctl volume map`, `unmap` and `mapped`.
+//!
+//! `ballast_attach::map` does the work, with the same devices as the CSI driver's.
+
+use std::io::Write;
+use std::path::PathBuf;
+
+use ballast_attach::address::{Address, parse_address, parse_socket};
+use ballast_attach::map::{Condition, Made, Mapping, Mappings, Wanted};
+use ballast_attach::protocols::Nbd;
+use ballast_block::show::show_size;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{access, list, object, or_dash};
+
+const MAP_HELP: &str = "\
+Needs root. The device stays until `volume unmap`, and goes on at another node when its own is lost.
+Run it again after a reboot, or to have the device grow to the volume's size. --timeout is for each step.
+
+Example:
+  mount \"$(ballastctl volume map db)\" /mnt";
+
+#[derive(Debug, Subcommand)]
+pub enum MapCommand {
+    /// Make a volume a block device of this host, and print the device; again is no change
+    #[command(after_help = MAP_HELP)]
+    Map {
+        /// Name or id
+        volume: String,
+        /// For reading only, beside other hosts that read
+        #[arg(long)]
+        read_only: bool,
+        /// How it becomes a block device
+        #[arg(long, value_enum, default_value_t = Nbd::Auto)]
+        nbd: Nbd,
+        /// Where this host reaches the nodes' NBD servers, if not where the cluster says
+        #[arg(long, value_name = "HOST:PORT[,...]", value_delimiter = ',', value_parser = parse_address)]
+        nbd_address: Vec<Address>,
+        /// The Unix socket on which this host's storage node serves NBD, to try first
+        #[arg(long, value_name = "PATH", value_parser = parse_socket)]
+        nbd_socket: Option<Address>,
+        #[command(flatten)]
+        state: State,
+    },
+    /// Take a volume's device away and give its lease back; one that is not mapped is no failure
+    Unmap {
+        /// Name, id or device
+        volume: String,
+        /// Make its requests fail, also if it is in use: what has not reached a node is lost
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        state: State,
+    },
+    /// List the volumes that are mapped on this host
+    Mapped(State),
+}
+
+#[derive(Debug, Args)]
+pub struct State {
+    /// Where this host keeps what is mapped; it must outlast a reboot
+    #[arg(
+        long,
+        value_name = "DIR",
+        env = "BALLAST_MAP_DIR",
+        default_value = "/var/lib/ballast-map"
+    )]
+    state_dir: PathBuf,
+}
+
+impl MapCommand {
+    pub async fn run(&self, cx: &Context) -> Result<String, Failure> {
+        let mappings = |state: &State| {
+            Mappings::new(&state.state_dir, cx.options.timeout, cx.client.certificates())
+        };
+        match self {
+            Self::Map { volume, read_only, nbd, nbd_address, nbd_socket, state } => {
+                let wanted = Wanted {
+                    volume,
+                    read_only: *read_only,
+                    nbd: *nbd,
+                    addresses: nbd_address,
+                    socket: nbd_socket.as_ref(),
+                };
+                let made = mappings(state)?.map(&cx.options.endpoints(), &wanted).await?;
+                // The mapping succeeded even if the warning cannot be printed.
+                let _ = warn(&made, *nbd, nbd_socket.as_ref());
+                // The text is only the device, for use in scripts.
+                let text = || format!("{}\n", device(&made.mapping).unwrap_or_default());
+                Ok(cx.show(&object!(mapping: json(&made.mapping)), text))
+            }
+            Self::Unmap { volume, force, state } => {
+                let unmapped = mappings(state)?.unmap(&cx.options.endpoint, volume, *force).await?;
+                let text =
+                    if unmapped { "unmapped\n" } else { "not mapped here: nothing to unmap\n" };
+                Ok(cx.show(&object!(unmapped), || text.to_owned()))
+            }
+            Self::Mapped(state) => {
+                let all = mappings(state)?.list().await?;
+                let mappings = Vec::from_iter(all.iter().map(json));
+                Ok(cx.show(&object!(mappings), || table(&all)))
+            }
+        }
+    }
+}
+
+fn warn(made: &Made, asked: Nbd, socket: Option<&Address>) -> std::io::Result<()> {
+    let mut errors = std::io::stderr();
+    if let Some(path) = socket.and_then(Address::socket)
+        && let Err(error) = std::os::unix::net::UnixStream::connect(path)
+    {
+        writeln!(
+            errors,
+            "warning: {} does not answer ({error}), so the device uses TCP: see `listen.nbd` of \
+             this host's node, then unmap and map again",
+            path.display()
+        )?;
+    }
+    if !made.mapping.kernel && asked == Nbd::Auto {
+        writeln!(
+            errors,
+            "warning: mapped through FUSE, which can hang when memory is short: for production, \
+             install the kernel's nbd module, unmap and map again"
+        )?;
+    }
+    if made.lacks_spare {
+        writeln!(
+            errors,
+            "warning: no second node answers among {}, so the device waits if its node is lost: \
+             unless the others are only down, unmap and map again with all nodes in --endpoint or \
+             --nbd-address",
+            made.mapping.addresses.join(", ")
+        )?;
+    }
+    Ok(())
+}
+
+fn device(mapping: &Mapping) -> Option<String> {
+    mapping.device.as_ref().map(|device| device.display().to_string())
+}
+
+fn state_name(mapping: &Mapping) -> &'static str {
+    match mapping.condition {
+        Condition::Mapped => "mapped",
+        Condition::NoSupervisor => "no-keeper",
+        Condition::LeaseEnded => "lease-ended",
+        Condition::Down => "down",
+    }
+}
+
+fn json(mapping: &Mapping) -> impl Serialize {
+    object!(
+        volume: &mapping.volume,
+        volume_id: &mapping.volume_id,
+        device: device(mapping),
+        size_bytes: mapping.size_bytes,
+        read_only: mapping.read_only,
+        state: state_name(mapping),
+        nbd: if mapping.kernel { "kernel" } else { "fuse" },
+        nbd_addresses: &mapping.addresses,
+        host: &mapping.holder,
+        epoch: mapping.epoch,
+    )
+}
+
+fn table(mappings: &[Mapping]) -> String {
+    list(["VOLUME", "DEVICE", "SIZE", "ACCESS", "STATE", "LEASED TO"], mappings, |mapping| {
+        [
+            mapping.volume.clone(),
+            or_dash(device(mapping)),
+            or_dash(mapping.size_bytes.map(show_size)),
+            access(mapping.read_only),
+            state_name(mapping).to_owned(),
+            mapping.holder.clone(),
+        ]
+    })
+}
