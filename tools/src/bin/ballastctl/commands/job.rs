@@ -102,7 +102,7 @@ pub async fn wait(cx: &Context, mut job: v1::Job) -> Result<v1::Job, Failure> {
         .await?;
         // A job without progress gets another time-out, unless a cause is known.
         if !has_ended(&job)
-            && let Some(why) = outage.or(cause_of_stall(&cx.renewed(), &job).await)
+            && let Some(why) = cause_of_stall(&cx.renewed(), &job, outage).await
         {
             return Err(Failure::Unfinished(format!(
                 "job {number} has not gone on for {} s: {why}. It stays open: see `ballastctl job \
@@ -128,9 +128,9 @@ fn has_ended(job: &v1::Job) -> bool {
 }
 
 /// `None` if the job only takes long, or waits for its turn.
-async fn cause_of_stall(client: &Client, job: &v1::Job) -> Option<String> {
-    if !job.problem.is_empty() {
-        return Some(printable(&job.problem));
+async fn cause_of_stall(client: &Client, job: &v1::Job, outage: Option<String>) -> Option<String> {
+    if outage.is_some() || !job.problem.is_empty() {
+        return outage.or(Some(printable(&job.problem)));
     }
     let known = client.list_repositories(v1::ListRepositoriesRequest {}).await.ok()?.repositories;
     let has_none = known

@@ -119,7 +119,8 @@ impl ScheduleCommand {
             Self::Set { settings, remove } => {
                 let new = settings.over(find(&settings.name)?);
                 if new.all_volumes && !remove.is_empty() {
-                    let text = "no volume can leave a schedule for all: give --all=false, and name the others";
+                    let text = "no volume can leave a schedule for all: give --all=false, and \
+                                name the others";
                     return Err(Status::invalid_argument(text).into());
                 }
                 vec![set(settings, new, remove.clone()).await?]

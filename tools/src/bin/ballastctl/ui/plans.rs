@@ -1,7 +1,7 @@
 //! What an action will do, in words, before it is confirmed.
 //!
-//! The sentences here only describe an action. Whether the cluster would reject it, and how long the
-//! trash would keep a volume, comes from the call `Preview`.
+//! The sentences here only describe an action. Whether the cluster would reject it, and how long
+//! the trash would keep a volume, comes from the call `Preview`.
 
 use ballast_api::v1::change_replicas_request::Wish;
 use ballast_api::v1::preview_request::Request;

@@ -71,16 +71,14 @@ impl Manifest {
                 vec![self.access_mode.as_deref().unwrap_or("ReadWriteOnce").to_owned()];
         }
         if !claim.block && claim.access_modes.iter().any(|mode| mode == "ReadWriteMany") {
-            return Err(Status::invalid_argument(
-                "ReadWriteMany is only for raw devices: give --block",
-            )
-            .into());
+            let message = "ReadWriteMany is only for raw devices: give --block";
+            return Err(Failure::Failed(message.to_owned()));
         }
         // Any claim of any namespace could bind a PersistentVolume that names none.
         if claim.name.is_empty() {
             let message =
                 format!("volume {:?} remembers no claim: give --claim NAMESPACE/NAME", self.volume);
-            return Err(Status::failed_precondition(message).into());
+            return Err(Failure::Failed(message));
         }
         let items = objects(&volume, &claim, &self.reclaim_policy);
         let text = || items.iter().map(|object| format!("---{}\n", yaml(object, 0))).collect();
@@ -113,9 +111,10 @@ fn objects(volume: &v1::Volume, claim: &v1::Claim, reclaim_policy: &str) -> [Val
     // The provisioner deletes only volumes with this annotation.
     let own =
         json!({"name": volume.name, "annotations": {"pv.kubernetes.io/provisioned-by": DRIVER}});
-    let items = [("PersistentVolume", own, offered), ("PersistentVolumeClaim", name, wanted)];
-    let object = |(kind, metadata, spec)| json!({"apiVersion": "v1", "kind": kind, "metadata": metadata, "spec": spec});
-    items.map(object)
+    [
+        json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": own, "spec": offered}),
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": name, "spec": wanted}),
+    ]
 }
 
 /// All but objects stay JSON in ASCII, which YAML reads as the same text whatever it says.

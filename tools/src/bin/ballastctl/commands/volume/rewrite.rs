@@ -1,4 +1,4 @@
-//! The commands that rewrite a volume's blocks: `ballastctl volume rollback`, `flatten` and `rekey`.
+//! `ballastctl volume rollback`, `flatten` and `rekey`, which rewrite a volume's blocks.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;

@@ -177,8 +177,8 @@ fn form(seen: &Seen, asked: &Asked<'_>, wrong: Option<&str>) -> View {
             (asked.hidden([]))
             @if let Some(volume) = &asked.subject.volume {
                 p.faint {
-                    "Size: " (show_size(volume.size_bytes)) ". Replicas: " (volume.replicas) ". Limits: "
-                    (limits(volume).as_deref().unwrap_or("none")) "."
+                    "Size: " (show_size(volume.size_bytes)) ". Replicas: " (volume.replicas)
+                    ". Limits: " (limits(volume).as_deref().unwrap_or("none")) "."
                 }
             }
             @for (nth, field) in asked.action.fields.iter().enumerate() {

@@ -116,7 +116,7 @@ fn pool_item(pool: &v1::Pool, is_up: bool) -> Markup {
                 strong title=[non_empty(&pool.path)] { (name) }
                 @if let Some(class) = non_empty(&pool.class) { span.faint { (class) } }
                 (badge(if is_known { pool.state().name() } else { "unknown" }))
-                @if matches!(pool.condition(), v1::DiskCondition::Slow | v1::DiskCondition::Failing) {
+                @if let v1::DiskCondition::Slow | v1::DiskCondition::Failing = pool.condition() {
                     (badge(pool.condition().name()))
                 }
                 @if pool.retired { (badge("retired")) }
