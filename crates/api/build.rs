@@ -2,6 +2,8 @@
 
 #[path = "build/calls.rs"]
 mod calls;
+#[path = "build/json.rs"]
+mod json;
 
 use std::error::Error;
 use std::path::Path;
@@ -14,6 +16,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut code = String::new();
     calls::generate(&files, &mut code)?;
     std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("calls.rs"), code)?;
+    json::generate(&files)?;
     // Ordered maps keep labels sorted in tables and JSON.
     let builder = tonic_prost_build::configure().btree_map(".").bytes(".ballast.v1.WorkerMessage");
     // Only tests use tonic's servers, as mocks. One that lacks a call answers UNIMPLEMENTED.

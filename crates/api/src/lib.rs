@@ -9,6 +9,7 @@
 pub mod client;
 mod connector;
 mod endpoints;
+pub mod json;
 pub use ballast_block::names;
 mod probe;
 mod rebuild;
