@@ -8,7 +8,7 @@ use std::fmt::Write;
 use ballast_block::GroupId;
 use ballast_block::attributes::Limits;
 use ballast_node::admin::load::{self, BUCKET_BOUNDS_US, CommandsV1, VolumeLoadV1};
-use ballast_node::cluster::health::handle;
+use ballast_node::cluster::volumes::handle;
 use ballast_node::node::Node;
 
 const COMMANDS: &str = "ballast_volume_command_seconds";

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use ballast_block::{NodeId, ShardId};
 use ballast_env::linux::LinuxShard;
-use ballast_node::cluster::roster::RosterRefusal;
+use ballast_node::cluster::nodes::NodeError;
 use ballast_node::config::NodeConfig;
 use ballast_node::offline::join::{self, Grant, JoinError};
 use ballast_node::offline::trial::{Trial, try_start};
@@ -116,7 +116,7 @@ pub fn identify(settings: &mut Settings) -> bool {
 pub fn ask(settings: &Settings) -> Result<Grant, DaemonError> {
     let owner = settings.shards.iter().find_map(disks::owner);
     let asked = LinuxShard::run(async |env| join::join(&env, settings.first(), owner).await);
-    let removed = owner.map(|node| RosterRefusal::Removed { node }.to_string());
+    let removed = owner.map(|node| NodeError::NodeRemoved { node }.to_string());
     match asked.map_err(DaemonError::system("start a shard"))? {
         Err(JoinError::Refused(why)) if Some(&why) == removed.as_ref() => {
             Err(JoinError::Refused(format!("{why}. {MAY_BE_OTHERS}")).into())

@@ -8,9 +8,13 @@ use std::thread::JoinHandle;
 use ballast_api::v1;
 use ballast_api::v1::admin_server::{Admin, AdminServer};
 use ballast_block::{ClusterId, Epoch, GroupId, Level, NodeId, PoolId, ShardId, VolumeId};
+use ballast_cluster::leases::LeaseCommand;
+use ballast_cluster::pools::PoolCommand;
+use ballast_cluster::replicas::ReplicaCommand;
+use ballast_cluster::volumes::VolumeCommand;
 use ballast_cluster::{
-    AcquireLease, ClusterState, Command, CreateVolume, NodeBooted, PoolSpace, PoolState,
-    RefusalCode, RegisterNode, ReplicaState, Reply, VolumePhase,
+    AcquireLease, ClusterState, Code, Command, CreateVolume, NodeBooted, PoolSpace, PoolState,
+    RegisterNode, ReplicaState, Reply, VolumePhase,
 };
 use tokio::sync::oneshot;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -104,7 +108,7 @@ impl Fixture {
                 labels: BTreeMap::from([("zone".to_owned(), format!("z{number}"))]),
             }));
             assert_eq!(registered, Reply::Done);
-            let booted = cluster.apply(Command::NodeBooted(NodeBooted {
+            let booted = cluster.apply(Command::Pool(PoolCommand::Booted(NodeBooted {
                 node: NodeId(number),
                 pool: PoolId::from_bytes([number as u8; 16]),
                 shard: ShardId(0),
@@ -117,7 +121,7 @@ impl Fixture {
                 member: None,
                 told: None,
                 level: Level::FIRST,
-            }));
+            })));
             assert_eq!(booted, Reply::Done);
         }
         let world = World { cluster, leaders: BTreeMap::new(), volumes_made: 0 };
@@ -140,13 +144,13 @@ impl World {
             Reply::Refused(refusal) => {
                 let message = refusal.to_string();
                 Err(match refusal.code() {
-                    RefusalCode::InvalidArgument => Status::invalid_argument(message),
-                    RefusalCode::NotFound => Status::not_found(message),
-                    RefusalCode::AlreadyExists => Status::already_exists(message),
-                    RefusalCode::FailedPrecondition => Status::failed_precondition(message),
-                    RefusalCode::ResourceExhausted => Status::resource_exhausted(message),
-                    RefusalCode::Aborted => Status::aborted(message),
-                    RefusalCode::OutOfRange => Status::out_of_range(message),
+                    Code::InvalidArgument => Status::invalid_argument(message),
+                    Code::NotFound => Status::not_found(message),
+                    Code::AlreadyExists => Status::already_exists(message),
+                    Code::FailedPrecondition => Status::failed_precondition(message),
+                    Code::ResourceExhausted => Status::resource_exhausted(message),
+                    Code::Aborted => Status::aborted(message),
+                    Code::OutOfRange => Status::out_of_range(message),
                 })
             }
             reply => Ok(reply),
@@ -170,13 +174,13 @@ impl World {
     }
 
     fn volume(&self, volume: &ballast_cluster::Volume) -> v1::Volume {
-        let leader = self.leaders.get(&volume.group_id).map_or(0, |node| node.0);
+        let leader = self.leaders.get(&volume.part.group_id).map_or(0, |node| node.0);
         let mut shown = v1::Volume {
             id: volume.id.to_string(),
             name: volume.name.clone(),
             size_bytes: volume.size_bytes,
             replicas: volume.replica_count,
-            family: volume.group_id.0,
+            family: volume.part.group_id.0,
             created_at_ms: volume.created_at_ms,
             leader_node: leader,
             used_bytes: (leader != 0).then_some(volume.size_bytes / 8),
@@ -197,7 +201,7 @@ impl World {
     }
 
     fn replicas(&self, volume: &ballast_cluster::Volume) -> Vec<v1::Replica> {
-        let leader = self.leaders.get(&volume.group_id);
+        let leader = self.leaders.get(&volume.part.group_id);
         let replica = |it: &ballast_cluster::Replica| {
             let mut shown = v1::Replica {
                 id: it.id.0,
@@ -226,7 +230,7 @@ impl World {
             }
             shown
         };
-        self.cluster.replicas_of(volume.group_id).map(replica).collect()
+        self.cluster.replicas_of(volume.part.group_id).map(replica).collect()
     }
 
     /// Leased writers use node 2. The volume named "open" also has a writer without a lease.
@@ -287,12 +291,18 @@ impl World {
     fn make_ready(&mut self, volume: &ballast_cluster::Volume) -> Result<(), Status> {
         if volume.phase == VolumePhase::Creating {
             for &replica in &volume.replicas {
-                self.apply(Command::ReplicaReady { replica })?;
+                self.apply(Command::Replica(ReplicaCommand::Ready { replica }))?;
             }
-            let former =
-                self.cluster.replicas_of(volume.group_id).next().expect("it is being created").node;
-            self.apply(Command::GroupFormed { group_id: volume.group_id })?;
-            self.leaders.insert(volume.group_id, former);
+            let former = self
+                .cluster
+                .replicas_of(volume.part.group_id)
+                .next()
+                .expect("it is being created")
+                .node;
+            self.apply(Command::Replica(ReplicaCommand::GroupFormed {
+                group_id: volume.part.group_id,
+            }))?;
+            self.leaders.insert(volume.part.group_id, former);
         }
         Ok(())
     }
@@ -351,7 +361,7 @@ impl Admin for Fixture {
         let request = request.into_inner();
         world.volumes_made += 1;
         let volume = VolumeId::from_bytes([0xa0 + world.volumes_made; 16]);
-        let reply = world.apply(Command::CreateVolume(CreateVolume {
+        let reply = world.apply(Command::Volume(VolumeCommand::Create(CreateVolume {
             volume,
             name: request.name,
             size_bytes: request.size_bytes,
@@ -362,7 +372,7 @@ impl Admin for Fixture {
             disks: None,
             key: None,
             profile: Default::default(),
-        }))?;
+        })))?;
         let Reply::Volume(volume) = reply else { panic!("not a volume") };
         let volume = Some(world.volume(&volume));
         Ok(Response::new(v1::CreateVolumeResponse { volume, existed: false }))
@@ -415,8 +425,8 @@ impl Admin for Fixture {
         let found = world.find(&request.into_inner().volume).ok();
         let deleted = found.is_some();
         if let Some(volume) = found {
-            world.apply(Command::DeleteVolume { volume: volume.id })?;
-            world.leaders.remove(&volume.group_id);
+            world.apply(Command::Volume(VolumeCommand::Delete { volume: volume.id }))?;
+            world.leaders.remove(&volume.part.group_id);
         }
         Ok(Response::new(v1::DeleteVolumeResponse { deleted, ..Default::default() }))
     }
@@ -428,7 +438,8 @@ impl Admin for Fixture {
         let mut world = self.world()?;
         let request = request.into_inner();
         let volume = world.find(&request.volume)?.id;
-        let command = Command::ResizeVolume { volume, size_bytes: request.size_bytes };
+        let command =
+            Command::Volume(VolumeCommand::Resize { volume, size_bytes: request.size_bytes });
         let Reply::Volume(volume) = world.apply(command)? else { panic!("not a volume") };
         Ok(Response::new(v1::ResizeVolumeResponse { volume: Some(world.volume(&volume)) }))
     }
@@ -455,7 +466,8 @@ impl Admin for Fixture {
             seen_revision: request.seen_lease_revision,
             owner: ballast_cluster::LeaseOwner::Unknown,
         };
-        let Reply::Volume(volume) = world.apply(Command::AcquireLease(asked))? else {
+        let Reply::Volume(volume) = world.apply(Command::Lease(LeaseCommand::Acquire(asked)))?
+        else {
             panic!("not a volume")
         };
         let granted = volume.lease(&host).map(|it| lease(&volume, it));
@@ -473,7 +485,7 @@ impl Admin for Fixture {
         assert!(seen_revision.is_some(), "it could be carried out late");
         let before = world.find(&volume)?;
         let (volume, epoch) = (before.id, Epoch::new(epoch));
-        let command = Command::ReleaseLease { volume, host, epoch, seen_revision };
+        let command = Command::Lease(LeaseCommand::Release { volume, host, epoch, seen_revision });
         let Reply::Volume(after) = world.apply(command)? else { panic!("not a volume") };
         let released = after.leases.len() < before.leases.len();
         Ok(Response::new(v1::ReleaseLeaseResponse { released }))
@@ -499,13 +511,13 @@ impl Admin for Fixture {
         let mut world = self.world()?;
         let request = request.into_inner();
         let (volume, node) = (world.find(&request.volume)?, world.find_node(&request.node)?);
-        if !world.cluster.replicas_of(volume.group_id).any(|replica| replica.node == node.id) {
+        if !world.cluster.replicas_of(volume.part.group_id).any(|replica| replica.node == node.id) {
             return Err(Status::failed_precondition(format!(
                 "volume {:?} has no replica on {}: choose one of `ballastctl volume show {}`",
                 volume.name, node.id, volume.name
             )));
         }
-        world.leaders.insert(volume.group_id, node.id);
+        world.leaders.insert(volume.part.group_id, node.id);
         Ok(Response::new(v1::MoveLeaderResponse { leader_node: node.id.0 }))
     }
 

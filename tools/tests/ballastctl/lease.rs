@@ -1,6 +1,7 @@
 //! Converts leases between the cluster's state and the API, and competes for them.
 
 use ballast_api::v1;
+use ballast_cluster::leases::LeaseCommand;
 use ballast_cluster::{AcquireLease, Command, LeaseMode, LeaseOwner};
 
 /// A lease as the service shows it.
@@ -43,21 +44,26 @@ pub fn lease_mode(mode: v1::LeaseMode) -> LeaseMode {
 pub fn competing(read: &ballast_cluster::Volume) -> Option<Command> {
     let (volume, seen_revision) = (read.id, Some(read.lease_revision));
     match read.name.as_str() {
-        "busy" if read.lease_revision % 3 != 2 => {
-            Some(Command::ReleaseLease { volume, host: "other".into(), epoch: None, seen_revision })
-        }
-        "moving" if read.lease("old").is_some() => Some(Command::AcquireLease(AcquireLease {
+        "busy" if read.lease_revision % 3 != 2 => Some(Command::Lease(LeaseCommand::Release {
             volume,
-            host: "late".to_owned(),
-            mode: LeaseMode::SingleNodeWriter,
-            read_only: false,
-            force: true,
-            reason: "it moves".to_owned(),
-            at_ms: 0,
-            unique_epoch: true,
+            host: "other".into(),
+            epoch: None,
             seen_revision,
-            owner: LeaseOwner::Unknown,
         })),
+        "moving" if read.lease("old").is_some() => {
+            Some(Command::Lease(LeaseCommand::Acquire(AcquireLease {
+                volume,
+                host: "late".to_owned(),
+                mode: LeaseMode::SingleNodeWriter,
+                read_only: false,
+                force: true,
+                reason: "it moves".to_owned(),
+                at_ms: 0,
+                unique_epoch: true,
+                seen_revision,
+                owner: LeaseOwner::Unknown,
+            })))
+        }
         _ => None,
     }
 }

@@ -74,7 +74,7 @@ pub struct ReplicaReportV1 {
     /// The attachments that may write, as applied here.
     #[prost(message, repeated, tag = "14")]
     pub writers: Vec<WriterV1>,
-    /// On the leader: the members that are caught up (`ballast_volume::in_sync`).
+    /// On the leader: the members that are caught up (`ballast_volume::raft::in_sync`).
     #[prost(uint64, repeated, tag = "15")]
     pub caught_up: Vec<u64>,
     /// Always true. Release 0.2.0 reads `caught_up` only then.
@@ -178,8 +178,8 @@ impl ReplicaReportV1 {
     }
 
     /// Whether both this report, the leader's, and `replica`'s own show that `replica` is in sync
-    /// (`ballast_volume::in_sync`). Neither is enough alone: a sleeping leader does not notice a
-    /// lost node, and a replica does not know what it lacks.
+    /// (`ballast_volume::raft::in_sync`). Neither is enough alone: a sleeping leader does not
+    /// notice a lost node, and a replica does not know what it lacks.
     pub fn says_in_sync(&self, replica: &Self) -> bool {
         // A learner does not count, even while it is being promoted: losing another member now
         // might leave no majority.

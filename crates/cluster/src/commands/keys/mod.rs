@@ -1,7 +1,7 @@
 //! Which version of each wrapping key is in use, and which volumes are to be encrypted.
 //!
 //! Only intent, and never a key: a volume's own log has its data keys
-//! (`crates/volume/src/keys.rs`). Its leader looks here whenever the snapshot revision rises.
+//! (`crates/volume/src/state/keys.rs`). Its leader looks here whenever the snapshot revision rises.
 
 pub mod erasures;
 

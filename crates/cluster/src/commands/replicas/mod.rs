@@ -277,7 +277,7 @@ impl ClusterState {
         let others = self.replicas_of(old.group_id).filter(|replica| replica.id != old.id);
         let kept = others.filter(|replica| replica.state == ReplicaState::Ready).count();
         // Not while the volume is being created: each replica writes the initial membership to its
-        // own log, and all must agree on it (`crates/node/src/groups/forming.rs`).
+        // own log, and all must agree on it (`crates/node/src/groups/lifecycle/creation.rs`).
         if volume.phase != VolumePhase::Ready || kept * 2 <= volume.part.replicas.len() {
             return false;
         }
