@@ -11,7 +11,7 @@ use std::path::Path;
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=proto");
     let services =
-        ["backups", "snapshot_groups", "survey"].map(|name| format!("ballast/v1/{name}.proto"));
+        ["admin", "backups", "snapshot_groups", "survey"].map(|name| format!("ballast/v1/{name}.proto"));
     let files = protox::compile(services, ["proto"])?;
     let mut code = String::new();
     calls::generate(&files, &mut code)?;

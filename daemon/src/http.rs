@@ -7,13 +7,14 @@ use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
+use ballast_control::Server;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
-use crate::admin::{Access, check_in_sync};
+use crate::access::Access;
 use crate::gate::{Admitted, Gate};
 use crate::limits::HTTP_CONNECTIONS_MAX;
 use crate::prometheus::Metrics;
@@ -31,8 +32,9 @@ const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 type Verdict = Result<&'static str, (StatusCode, String)>;
 
 /// Serves until the process ends.
-pub async fn serve(listener: TcpListener, access: Access, metrics: Metrics) {
-    let (mut gate, router) = (Gate::new(listener, HTTP_CONNECTIONS_MAX), router(access, metrics));
+pub async fn serve(listener: TcpListener, access: Access, server: Server, metrics: Metrics) {
+    let (mut gate, router) =
+        (Gate::new(listener, HTTP_CONNECTIONS_MAX), router(access, server, metrics));
     loop {
         // A slow or malformed request just ends its connection.
         let answered = answer(gate.accept().await, router.clone());
@@ -52,7 +54,7 @@ async fn answer(mut stream: Admitted, router: Router) {
     }
 }
 
-fn router(access: Access, metrics: Metrics) -> Router {
+fn router(access: Access, server: Server, metrics: Metrics) -> Router {
     let scrape = |State(access): State<Access>| async move {
         ([(CONTENT_TYPE, PROMETHEUS)], metrics.render(&access).await)
     };
@@ -62,8 +64,8 @@ fn router(access: Access, metrics: Metrics) -> Router {
         .route("/", get("ballastd: /metrics /healthz /readyz /in-sync\n"))
         .route("/metrics", get(scrape))
         .route("/healthz", get(healthy))
-        .route("/readyz", get(ready))
-        .route("/in-sync", get(in_sync))
+        .route("/readyz", get(ready).with_state(server.clone()))
+        .route("/in-sync", get(in_sync).with_state(server))
         .method_not_allowed_fallback(use_get)
         .fallback(get(unknown).fallback(use_get))
         .with_state(access)
@@ -86,16 +88,16 @@ async fn healthy(State(access): State<Access>) -> Verdict {
     }
 }
 
-async fn ready(State(access): State<Access>, RawQuery(query): RawQuery) -> Verdict {
+async fn ready(State(server): State<Server>, RawQuery(query): RawQuery) -> Verdict {
     let query = query.unwrap_or_default();
     let has = |wanted| query.split('&').any(|part| part == wanted);
     let ready = match has("include=sync") {
-        true => access.caught_up().await,
-        false => access.ready(!has("exclude=majority")).await,
+        true => server.check_caught_up().await,
+        false => server.check_ready(!has("exclude=majority")).await,
     };
     ready.map(|()| "ready\n").map_err(unavailable)
 }
 
-async fn in_sync(State(access): State<Access>) -> Verdict {
-    check_in_sync(&access).await.map(|()| "in sync\n").map_err(unavailable)
+async fn in_sync(State(server): State<Server>) -> Verdict {
+    server.check_in_sync().await.map(|()| "in sync\n").map_err(unavailable)
 }

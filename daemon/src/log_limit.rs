@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use ballast_control::server::AUDIT_MODULE;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
-
-use crate::admin::CHANGES;
 
 /// The target of the lines that name the blocks which `--skip-damaged` replaces by zeroes.
 const SKIPPED_BLOCKS: &str = "ballast_volume::rewrite";
@@ -76,7 +75,7 @@ pub struct Limit;
 impl<S: Subscriber> Layer<S> for Limit {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         let of = event.metadata();
-        let is_change = of.module_path() == Some(CHANGES) && *of.level() == Level::INFO;
+        let is_change = of.module_path() == Some(AUDIT_MODULE) && *of.level() == Level::INFO;
         is_change || *of.level() > Level::INFO || accounts().allows((of.target(), of.line()))
     }
 }

@@ -4,6 +4,7 @@
 //! development cluster. What a node does is in `node`. Exit codes: 0 done, 1 failed, 2 wrong usage
 //! or configuration.
 
+mod access;
 mod address;
 mod admin;
 mod check;

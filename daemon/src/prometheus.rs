@@ -21,7 +21,7 @@ use metrics_exporter_prometheus::{
 };
 use metrics_util::MetricKindMask;
 
-use crate::admin::Access;
+use crate::access::Access;
 use crate::process::{Usage, wall_ms};
 use crate::settings::Settings;
 use crate::shard::{Condition, Shard};

@@ -4,13 +4,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use ballast_block::ShardId;
+use ballast_control::server::ShardDown;
 use ballast_env::network::Address;
 use ballast_node::shards::{ShardWiring, wirings};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-use crate::admin::{self, Access};
+use crate::access::Access;
+use crate::admin::{self, Daemon};
 use crate::cli::RunArguments;
 use crate::descriptors::Shares;
 use crate::error::DaemonError;
@@ -18,7 +20,7 @@ use crate::gate::Gate;
 use crate::joining::{self, Joining, disks};
 use crate::prometheus::Metrics;
 use crate::settings::Settings;
-use crate::shard::{self, Condition, Shard, ShardEnded};
+use crate::shard::{self, Condition, Shard};
 use crate::{check, disk, http, keys, log_limit, logging, process, tls};
 
 /// Time limit for a graceful stop. The node's log has all data, so a hard stop loses nothing; the
@@ -137,28 +139,34 @@ async fn run_node(settings: Settings, shares: Shares, metrics: Metrics) -> Resul
     let local = listen_locally(&settings)?;
     let security = settings.first().security.clone();
     let (joining, not_joined) = Joining::start(&settings);
-    let overcommit_percent = settings.overcommit_percent;
+
     let pools: Vec<_> = settings.shards.iter().map(|shard| shard.pool.clone()).collect();
     let classes = settings.classes.clone();
-    let diagnostics = admin::Diagnostics::new(&settings, &metrics);
+    let settings_text = format!("{settings:#?}");
     let shards = start_shards(settings, &metrics, &joining)?;
     let first = shards.first().expect("a node has a shard").clone();
     let (stopping, is_stopping) = watch::channel(false);
     let access = Access {
         shards: shards.clone().into(),
         joining,
-        security,
-        overcommit_percent,
+        security: security.clone(),
         stopping: is_stopping,
-        has_caught_up: Default::default(),
     };
+    let runtime = tokio::runtime::Handle::current();
+    let daemon = Daemon {
+        access: access.clone(),
+        settings: settings_text,
+        metrics: metrics.clone(),
+        runtime,
+    };
+    let server = ballast_control::server(daemon, security.clone());
     metrics.keep_up();
     if let Some(listener) = http {
-        tokio::spawn(http::serve(listener, access.clone(), metrics));
+        tokio::spawn(http::serve(listener, access.clone(), server.clone(), metrics));
     }
     if grpc.is_some() || local.is_some() {
         let gate = grpc.map(|listener| Gate::new(listener, shares.admin));
-        tokio::spawn(admin::serve(gate, local, access.clone(), diagnostics));
+        tokio::spawn(admin::serve(gate, local, server, security));
     }
     for ((shard, pool), class) in shards.iter().zip(pools).zip(classes) {
         tokio::spawn(disk::watch(shard.clone(), pool, class));
@@ -190,7 +198,8 @@ fn start_shards(
     let start = |(config, wiring): (_, ShardWiring)| {
         let recorder = metrics.of_shard(wiring.shard());
         let joining = joining.clone();
-        shard::start(config, wiring, recorder, async move { joining.until_known().await })
+        let node_id = async move { joining.until_known().await };
+shard::start(config, wiring, recorder, node_id, settings.overcommit_percent)
     };
     settings.shards.into_iter().zip(wirings).map(start).collect()
 }
@@ -225,8 +234,8 @@ async fn tell(shard: Shard, access: Access) {
 async fn report_ended(first: &Shard, ended: ShardId) {
     loop {
         match first.ask(move |node| async move { node.admin().report_ended(ended).await }).await {
-            Ok(true) | Err(ShardEnded::Ended(..) | ShardEnded::Stopping(_)) => return,
-            Ok(false) | Err(ShardEnded::Starting(_)) => tokio::time::sleep(REPORT_PAUSE).await,
+            Ok(true) | Err(ShardDown::Ended(..) | ShardDown::Stopping(_)) => return,
+            Ok(false) | Err(ShardDown::Starting(_)) => tokio::time::sleep(REPORT_PAUSE).await,
         }
     }
 }

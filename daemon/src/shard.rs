@@ -7,21 +7,20 @@ use std::future::Future;
 use std::sync::Arc;
 
 use ballast_block::{NodeId, ShardId};
+use ballast_control::Node;
+use ballast_control::server::{Job, ShardDown};
 use ballast_env::Env;
 use ballast_env::linux::LinuxShard;
 use ballast_node::config::NodeConfig;
-use ballast_node::node::Node;
+
 use ballast_node::shards::ShardWiring;
-use futures_util::future::LocalBoxFuture;
-use thiserror::Error;
+
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::DaemonError;
 
 /// Jobs in a shard's queue. Further callers wait for a slot.
 const SHARD_JOBS_MAX: usize = 64;
-
-type Job = Box<dyn FnOnce(Node) -> LocalBoxFuture<'static, ()> + Send>;
 
 /// A shard's state.
 #[derive(Clone, Debug)]
@@ -36,20 +35,6 @@ pub enum Condition {
     Stopped,
     /// It could not start, or its pool failed.
     Ended(Arc<DaemonError>),
-}
-
-/// The shard does not serve.
-#[derive(Clone, Debug, Error)]
-pub enum ShardEnded {
-    /// It has not started yet.
-    #[error("{0} is starting")]
-    Starting(ShardId),
-    /// It is stopping or has stopped.
-    #[error("{0} is stopping")]
-    Stopping(ShardId),
-    /// It could not start, or its pool failed.
-    #[error("{0} has ended: {1}")]
-    Ended(ShardId, Arc<DaemonError>),
 }
 
 /// How other threads reach a shard. Clones share it.
@@ -77,6 +62,15 @@ impl Shard {
         matches!(*self.condition.borrow(), Condition::Serving)
     }
 
+    pub fn check_serves(&self) -> Result<(), ShardDown> {
+        match self.condition() {
+            Condition::Serving => Ok(()),
+            Condition::Starting => Err(ShardDown::Starting(self.id)),
+            Condition::Stopping | Condition::Stopped => Err(ShardDown::Stopping(self.id)),
+            Condition::Ended(error) => Err(ShardDown::Ended(self.id, error.to_string())),
+        }
+    }
+
     /// Waits for a state that satisfies `wanted`; `None` if the thread exits without reporting one.
     pub async fn wait_for(&self, wanted: impl Fn(&Condition) -> bool) -> Option<Condition> {
         let mut condition = self.condition.clone();
@@ -102,22 +96,15 @@ impl Shard {
         self.stop.send_replace(true);
     }
 
-    /// Runs `question` on the shard's thread and returns its result.
-    ///
-    /// # Errors
-    /// [`ShardEnded`]. Fails at once if the shard is still starting.
-    pub async fn ask<T, F, Fut>(&self, question: F) -> Result<T, ShardEnded>
+    /// Runs `question` on the shard's thread and returns its result. Fails at once if the shard is
+    /// still starting.
+    pub async fn ask<T, F, Fut>(&self, question: F) -> Result<T, ShardDown>
     where
         T: Send + 'static,
         F: FnOnce(Node) -> Fut + Send + 'static,
         Fut: Future<Output = T> + 'static,
     {
-        match self.condition() {
-            Condition::Starting => return Err(ShardEnded::Starting(self.id)),
-            Condition::Stopping | Condition::Stopped => return Err(ShardEnded::Stopping(self.id)),
-            Condition::Ended(error) => return Err(ShardEnded::Ended(self.id, error)),
-            Condition::Serving => {}
-        }
+        self.check_serves()?;
         let (reply, answer) = oneshot::channel();
         let job: Job = Box::new(move |node| {
             Box::pin(async move {
@@ -139,8 +126,10 @@ impl Shard {
             error = self.end() => error,
         };
         Err(match (ended, self.condition()) {
-            (Some(error), _) | (None, Condition::Ended(error)) => ShardEnded::Ended(self.id, error),
-            (None, _) => ShardEnded::Stopping(self.id),
+            (Some(error), _) | (None, Condition::Ended(error)) => {
+                ShardDown::Ended(self.id, error.to_string())
+            }
+            (None, _) => ShardDown::Stopping(self.id),
         })
     }
 }
@@ -154,6 +143,7 @@ pub fn start(
     wiring: ShardWiring,
     recorder: impl metrics::Recorder + Send + 'static,
     node_id: impl Future<Output = NodeId> + Send + 'static,
+overcommit_percent: Option<u64>,
 ) -> Result<Shard, DaemonError> {
     let id = wiring.shard();
     let (jobs, queue) = mpsc::channel(SHARD_JOBS_MAX);
@@ -161,7 +151,7 @@ pub fn start(
     let (stop, stopping) = watch::channel(false);
     let main = move || {
         let _recorder = metrics::set_default_local_recorder(&recorder);
-        let shard_run = ShardRun { queue, tell: tell.clone(), stopping };
+        let shard_run = ShardRun { queue, tell: tell.clone(), stopping, overcommit_percent };
         let ran = LinuxShard::run(|env| shard_run.run(env, config, wiring, node_id));
         let last = match ran {
             Ok(Ok(())) => Condition::Stopped,
@@ -190,6 +180,7 @@ struct ShardRun {
     queue: mpsc::Receiver<Job>,
     tell: watch::Sender<Condition>,
     stopping: watch::Receiver<bool>,
+overcommit_percent: Option<u64>,
 }
 
 impl ShardRun {
@@ -203,7 +194,7 @@ impl ShardRun {
         let started = async {
             let id = node_id.await;
             let config = if config.lists_nodes() { config } else { config.with_id(id) };
-            Node::start_at(env, config, wiring).await
+            ballast_control::start(env, config, wiring, self.overcommit_percent).await
         };
         let node = tokio::select! {
             biased;

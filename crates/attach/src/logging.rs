@@ -6,7 +6,7 @@ use tracing_subscriber::EnvFilter;
 
 /// Starts logging, to standard error. Only the first call of a process has an effect.
 pub fn start(level: &str) {
-    let filter = EnvFilter::builder().parse_lossy(level);
+    let filter = EnvFilter::builder().parse_lossy(format!("rustls=off,{level}"));
     // An error means that something logs already.
     let _ = tracing_subscriber::fmt()
         .with_env_filter(filter)

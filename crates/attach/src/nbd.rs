@@ -32,8 +32,6 @@ const REPLY_INFO: u32 = 3;
 const REPLY_ERROR: u32 = 1 << 31;
 const ERROR_POLICY: u32 = REPLY_ERROR + 2;
 const ERROR_UNKNOWN: u32 = REPLY_ERROR + 6;
-/// Part of a server's error message when an export's lease has ended.
-const LEASE_OVER: &str = "is not in force";
 const INFO_EXPORT: u16 = 0;
 const INFO_DESCRIPTION: u16 = 2;
 
@@ -312,7 +310,9 @@ fn meaning(kind: u32, message: &str) -> Meaning {
     match kind {
         ERROR_UNKNOWN => Meaning::NoVolume,
         // NBD has one code for all policy errors. This one is permanent, since epochs only grow.
-        ERROR_POLICY if message.contains(LEASE_OVER) => Meaning::LeaseOver,
+        ERROR_POLICY if message.contains(ballast_block::names::LEASE_NOT_IN_FORCE) => {
+            Meaning::LeaseOver
+        }
         _ => Meaning::NotNow,
     }
 }

@@ -64,6 +64,8 @@ pub enum Feature {
     ReplicaLimits,
     /// An administrator's consent to move a replica without its unreadable blocks.
     SkipDamaged,
+    /// A first stage of every reduction of a volume's replicas, which verifies them.
+    VerifiedReductions,
     /// Groups of snapshots whose leaders hold writes only until their cuts are queued.
     QueuedCuts,
     /// The id of the request that made a snapshot, a group, a clone or a restore.
@@ -115,6 +117,7 @@ impl Feature {
             | Feature::TermIds
             | Feature::ReplicaLimits
             | Feature::SkipDamaged
+            | Feature::VerifiedReductions
             | Feature::QueuedCuts
             | Feature::RequestIds
             | Feature::LeaseOwners

@@ -23,10 +23,10 @@ use crate::error::StartNodeError;
 use crate::pace::Pace;
 
 /// Each module copies the handles that it needs from here.
-pub(crate) struct ShardContext {
-    pub(crate) env: Env,
-    pub(crate) config: Rc<NodeConfig>,
-    pub(crate) shard: ShardId,
+pub struct ShardContext {
+    pub env: Env,
+    pub config: Rc<NodeConfig>,
+    pub shard: ShardId,
     pub(crate) pool: Pool,
     pub(crate) buffers: BufferPool,
     pub(crate) pace: Rc<Pace>,
@@ -38,7 +38,7 @@ pub(crate) struct ShardContext {
     /// Why the shard's own pool did not open, if `pool` only stands in for it.
     pub(crate) stands_in: Option<Rc<StartNodeError>>,
     /// Turns true when the shard stops serving, and stays so.
-    pub(crate) stopping: watch::Sender<bool>,
+    pub stopping: watch::Sender<bool>,
 }
 
 impl ShardContext {

@@ -139,10 +139,3 @@ pub const RESYNC_PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Bytes that a host's connection moves before other tasks of its shard run: 100 to 300 us of CPU.
 pub const CONNECTION_QUANTUM_BYTES: usize = 256 << 10;
-
-/// Users' questions that wait for a backup worker at one node. Each makes it read a repository.
-pub const QUESTIONS_MAX: usize = 64;
-
-/// Standbys that look for a newer backup at once. Each is a catalog in a worker's memory, and the
-/// rest of [`QUESTIONS_MAX`] stays for users.
-pub(crate) const STANDBY_LOOKS_MAX: usize = 4;

@@ -1,5 +1,5 @@
-//! Builds the modules of a shard from the bottom up. Only [`crate::node`] and [`crate::server`] see
-//! all.
+//! Builds the modules of a shard from the bottom up. Only [`crate::node`], `server` and the
+//! control plane see all.
 
 use std::rc::Rc;
 use std::sync::OnceLock;
@@ -26,17 +26,17 @@ use crate::shards::{PoolLevels, ShardChannels, ShardRole};
 use crate::space::Space;
 use crate::upkeep::Upkeep;
 
-pub(crate) struct Modules {
-    pub(crate) upkeep: Rc<Upkeep>,
-    pub(crate) admin: Rc<Admin>,
-    pub(crate) hosts: Rc<Hosts>,
-    pub(crate) repair: Rc<Repair>,
-    pub(crate) groups: Rc<Groups>,
+pub struct Modules {
+    pub upkeep: Rc<Upkeep>,
+    pub admin: Rc<Admin>,
+    pub hosts: Rc<Hosts>,
+    pub repair: Rc<Repair>,
+    pub groups: Rc<Groups>,
     pub(crate) space: Rc<Space>,
-    pub(crate) cluster: Rc<ClusterGroup>,
+    pub cluster: Rc<ClusterGroup>,
     pub(crate) admission: Rc<Admission>,
-    pub(crate) links: Rc<Links>,
-    pub(crate) context: ShardContext,
+    pub links: Rc<Links>,
+    pub context: ShardContext,
 }
 
 impl Modules {

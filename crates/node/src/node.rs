@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, watch};
 use crate::admin::Admin;
 use crate::config::{Contact, NodeConfig};
 use crate::context::check;
-use crate::controller::Runner;
+use crate::controller::{Controller, Runner};
 use crate::error::StartNodeError;
 use crate::groups::{DeepClones, DeletedBases, Rewrites, RoundRobin, Snapshots};
 use crate::modules::Modules;
@@ -31,7 +31,7 @@ use crate::peers::links::Handler;
 use crate::server::Server;
 use crate::shards::{HandOver, ShardRole, ShardWiring};
 use crate::upkeep::Upkeep;
-use crate::{server, shards};
+use crate::server;
 
 /// How often a stand-in looks whether it has caught up with the cluster group.
 const ACCEPTED_POLL: Duration = Duration::from_millis(100);
@@ -50,12 +50,6 @@ impl Clone for Node {
 }
 
 impl Node {
-    /// Starts a node with a single pool: see [`Node::start_at`].
-    pub async fn start(env: Env, config: NodeConfig) -> Result<Self, StartNodeError> {
-        let only = shards::wirings(config.cluster, [ShardId(0)]).pop().expect("one was asked for");
-        Self::start_at(env, config, only).await
-    }
-
     /// Opens one shard's pool and starts everything on it. Returns once the shard serves; its
     /// groups may not have leaders yet. Other shards wait for shard 0, which the caller must also
     /// start.
@@ -171,19 +165,23 @@ impl Node {
         self.spawn(admin.clone().run_pool_level());
         self.spawn(hosts.clone().run_paths());
         self.spawn(upkeep.clone().run_leaders());
-        self.spawn(upkeep.clone().run_planner());
         self.spawn(upkeep.clone().run_disk());
         self.spawn(crate::upkeep::run_erasures(upkeep.clone()));
         if cluster.member().is_some() {
             self.spawn(admin.clone().run_cluster_level());
-            self.spawn(upkeep.clone().run_events());
-            self.spawn(upkeep.clone().run_clock());
-            self.spawn(upkeep.clone().run_standbys());
-            self.spawn(crate::upkeep::run_orphans(upkeep.clone()));
-            self.spawn(upkeep.clone().run_reductions());
             self.spawn(crate::admin::security::run_rules(admin.clone()));
             self.spawn(crate::admin::security::run_dates(admin.clone()));
         }
+    }
+
+    /// Runs a controller of the layer above until the shard stops.
+    pub fn run_controller(&self, controller: impl Controller + 'static) {
+        self.spawn(Runner::new(&self.modules.context, &self.modules.cluster).run(controller));
+    }
+
+    /// For the control plane, which works on all modules.
+    pub fn modules(&self) -> &Rc<Modules> {
+        &self.modules
     }
 
     fn spawn(&self, future: impl Future<Output = ()> + 'static) {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use ballast_control::server::Origin;
 use ballast_env::linux::check_socket_path;
 use ballast_node::cluster::security::Traffic;
 use ballast_node::security::{Caller, Pass, Security};
@@ -18,7 +19,6 @@ use tokio::net::UnixListener;
 use tokio::sync::mpsc::UnboundedSender;
 use tonic::transport::server::Connected;
 
-use super::visitor::Visitor;
 use crate::gate::{Gate, PAUSE};
 use crate::limits::FIRST_WORD_SECONDS_MAX;
 
@@ -29,14 +29,14 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 /// A connection past its handshake.
 pub struct Connection {
     stream: Box<dyn Stream>,
-    visitor: Visitor,
+    origin: Origin,
     _pass: Pass,
 }
 
 impl Connection {
-    fn new(stream: impl Stream + 'static, visitor: Visitor) -> Self {
-        let _pass = visitor.security.pass(Traffic::Admin, visitor.caller.clone());
-        Self { stream: Box::new(stream), visitor, _pass }
+    fn new(stream: impl Stream + 'static, origin: Origin, security: &Arc<Security>) -> Self {
+        let _pass = security.pass(Traffic::Admin, origin.caller.clone());
+        Self { stream: Box::new(stream), origin, _pass }
     }
 }
 
@@ -50,8 +50,8 @@ pub async fn accept(mut gate: Gate, security: Arc<Security>, server: UnboundedSe
             let shaken = security.accept_if_offered(&mut stream, Traffic::Admin, &from);
             let limit = Duration::from_secs(FIRST_WORD_SECONDS_MAX);
             if let Ok(Ok(())) = tokio::time::timeout(limit, shaken).await {
-                let visitor = Visitor { caller: Caller::of(&stream, &from), from, security };
-                let _has_ended = server.send(Connection::new(stream, visitor));
+                let origin = Origin::new(Caller::of(&stream, &from), from);
+                let _has_ended = server.send(Connection::new(stream, origin, &security));
             }
         });
     }
@@ -84,8 +84,8 @@ pub async fn accept_locally(
         let user = stream.peer_cred().map_or(u32::MAX, |credentials| credentials.uid());
         let from = format!("user {user}");
         if user == 0 || user == nix::unistd::geteuid().as_raw() {
-            let visitor = Visitor { caller: Caller::Local, from, security: security.clone() };
-            let _has_ended = server.send(Connection::new(stream, visitor));
+            let origin = Origin::new(Caller::Local, from);
+            let _has_ended = server.send(Connection::new(stream, origin, &security));
         } else {
             security.note_refusal(Traffic::Admin, &from, &Caller::Plain(None), &"it is not root");
         }
@@ -93,10 +93,10 @@ pub async fn accept_locally(
 }
 
 impl Connected for Connection {
-    type ConnectInfo = Visitor;
+    type ConnectInfo = Origin;
 
-    fn connect_info(&self) -> Visitor {
-        self.visitor.clone()
+    fn connect_info(&self) -> Origin {
+        self.origin.clone()
     }
 }
 

@@ -33,11 +33,6 @@ const STARTING: &str = "the node is starting";
 const AWAITS_COMMAND: &str = "its file does not allow formatting: run `ballastd format`, or set \
     `format = true` in [[disks]]. Only if the cluster is new, run `ballastctl cluster create`";
 
-/// Only a first pool tells two clusters apart, and both number their nodes from 1.
-const MAY_BE_OTHERS: &str = "But without its first pool the node can't tell whose answer that is: \
-    a second cluster from the same file may have removed its own node of that number. Empty no \
-    disk before `ballastctl volume list` at the nodes of `join` has shown your volumes";
-
 /// A request to create a cluster, with the way to its answer.
 type Request = oneshot::Sender<Result<(), String>>;
 
@@ -116,13 +111,7 @@ pub fn identify(settings: &mut Settings) -> bool {
 pub fn ask(settings: &Settings) -> Result<Grant, DaemonError> {
     let owner = settings.shards.iter().find_map(disks::owner);
     let asked = LinuxShard::run(async |env| join::join(&env, settings.first(), owner).await);
-    let removed = owner.map(|node| NodeError::NodeRemoved { node }.to_string());
-    match asked.map_err(DaemonError::system("start a shard"))? {
-        Err(JoinError::Refused(why)) if Some(&why) == removed.as_ref() => {
-            Err(JoinError::Refused(format!("{why}. {MAY_BE_OTHERS}")).into())
-        }
-        answer => Ok(answer?),
-    }
+    Ok(asked.map_err(DaemonError::system("start a shard"))??)
 }
 
 fn wait(

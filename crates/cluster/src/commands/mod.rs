@@ -127,6 +127,14 @@ pub enum ReplyError {
 }
 
 impl Reply {
+    /// Turns a refusal into its error.
+    pub fn into_result(self) -> Result<Self, Error> {
+        match self {
+            Self::Refused(error) => Err(error),
+            reply => Ok(reply),
+        }
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         self.store().encode_to_vec()
     }

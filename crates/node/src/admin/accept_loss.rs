@@ -8,7 +8,7 @@ use std::time::Duration;
 use ballast_block::{GroupId, NodeId, NodeShard, ShardId};
 use ballast_cluster::health::Observation;
 
-use super::{Admin, AdminError};
+use super::Admin;
 use crate::groups::{AcceptLossV1, AcceptedLossV1};
 use crate::peers::calls::{Callee, refused};
 use crate::peers::connection::PeerError;
@@ -16,19 +16,25 @@ use crate::peers::connection::PeerError;
 /// Longest wait for a shard, which asks the peers of all its replicas once more.
 const SHARD_MAX: Duration = Duration::from_secs(20);
 
+/// A shard has not confirmed that it goes on without its damaged last writes.
+#[derive(Debug, thiserror::Error, ballast_cluster::Coded)]
+#[code(Unavailable)]
+#[error("{node} may still wait ({why}): see `ballastctl status`, and ask again")]
+pub struct LossNotAccepted {
+    node: NodeId,
+    why: String,
+}
+
 impl Admin {
     /// Drops the last writes on `node` that wait for absent nodes, and the map pages that replicas
     /// there wait for. Returns their groups.
-    ///
-    /// # Errors
-    /// [`AdminError::LossNotAccepted`] if a shard of the node does not confirm it.
     pub async fn accept_loss(
         &self,
         seen: &Observation,
         node: NodeId,
         reason: &str,
-    ) -> Result<Vec<GroupId>, AdminError> {
-        let failed = |why: String| AdminError::LossNotAccepted { node, why };
+    ) -> Result<Vec<GroupId>, LossNotAccepted> {
+        let failed = |why: String| LossNotAccepted { node, why };
         seen.node_report(node).ok_or_else(|| failed("it does not answer".to_owned()))?;
         let mut groups = Vec::new();
         let waiting = seen.shards_in_doubt().chain(seen.unloaded().map(|(place, _)| place));

@@ -15,12 +15,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{Feature, Level, NodeId, PoolId, ShardId};
-use ballast_cluster::{ClusterCommand, Command, InTheWay, NodeLevel, PoolStart, PoolState, Rise};
+use ballast_cluster::{
+    ClusterCommand, Coded, Command, Error, InTheWay, NodeLevel, PoolStart, PoolState, Rise,
+};
 use ballast_env::clock::timeout;
 use prost::Message;
 
 use super::Admin;
-use super::error::{AdminError, list};
 use crate::peers::calls::{Call, Callee, Tag};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
@@ -34,6 +35,29 @@ const FIRST_RISE_POLL: Duration = Duration::from_millis(250);
 /// rise.
 const POOLS_MAX: Duration = Duration::from_secs(2);
 const CALL_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Debug, thiserror::Error, Coded)]
+#[code(FailedPrecondition)]
+pub enum RiseError {
+    /// A node would not understand what the others write, or its administrator holds it back.
+    #[error("the cluster can't rise to feature {to}: {}", list(in_the_way))]
+    LevelHeld { to: Level, in_the_way: Vec<InTheWay> },
+    /// `what` is in the plural.
+    #[error("{what} need feature {needed}, and the cluster is at {level}: {}", remedy(in_the_way))]
+    FeatureNeedsLevel { what: &'static str, needed: Level, level: Level, in_the_way: Vec<InTheWay> },
+}
+
+fn remedy(in_the_way: &[InTheWay]) -> String {
+    let raise = "run `ballastctl cluster level --raise`";
+    match in_the_way {
+        [] => format!("{raise}, after which no node can go back to an older program"),
+        _ => format!("{}; then {raise}", list(in_the_way)),
+    }
+}
+
+fn list(in_the_way: &[InTheWay]) -> String {
+    in_the_way.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+}
 
 /// Asks a node to raise its pools and to report its feature levels.
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -134,10 +158,7 @@ impl Admin {
 
     /// Raises the cluster's level now, without waiting for the nodes in `without`. Does nothing at
     /// the newest level that this version supports.
-    ///
-    /// # Errors
-    /// [`AdminError::LevelHeld`] names the nodes in the way.
-    pub async fn raise_level(&self, without: &BTreeSet<NodeId>) -> Result<(), AdminError> {
+    pub async fn raise_level(&self, without: &BTreeSet<NodeId>) -> Result<(), Error> {
         raise(self, Duration::ZERO, without).await
     }
 
@@ -290,18 +311,20 @@ impl Admin {
     }
 
     /// Fails unless the cluster's level allows `feature`. `what` names it for the user.
-    ///
-    /// # Errors
-    /// [`AdminError::LevelTooLow`] names the nodes in the way.
-    pub async fn need(&self, feature: Feature, what: &'static str) -> Result<(), AdminError> {
+    pub async fn need(&self, feature: Feature, what: &'static str) -> Result<(), Error> {
         let needed = feature.since();
         if self.cluster_state().level() >= needed {
             return Ok(());
         }
         // This node may be behind.
-        self.hear_all().await?;
+        self.cluster.read_barrier().await?;
         let LevelNow { level, in_the_way, .. } = self.level().await;
-        (level >= needed).ok_or(AdminError::LevelTooLow { what, needed, level, in_the_way })
+        Ok((level >= needed).ok_or(RiseError::FeatureNeedsLevel {
+            what,
+            needed,
+            level,
+            in_the_way,
+        })?)
     }
 }
 
@@ -315,17 +338,13 @@ async fn plan(admin: &Admin, pools: Level, without: &BTreeSet<NodeId>) -> (Rise,
 }
 
 /// Raises the level if every node has been up for at least `running`.
-async fn raise(
-    admin: &Admin,
-    running: Duration,
-    without: &BTreeSet<NodeId>,
-) -> Result<(), AdminError> {
+async fn raise(admin: &Admin, running: Duration, without: &BTreeSet<NodeId>) -> Result<(), Error> {
     if admin.cluster.state().level() >= Level::NEWEST {
         return Ok(());
     }
     let ready = async |pools| match plan(admin, pools, without).await {
         (rise, youngest) if rise.in_the_way.is_empty() => Ok((rise, youngest)),
-        (Rise { to, in_the_way, .. }, _) => Err(AdminError::LevelHeld { to, in_the_way }),
+        (Rise { to, in_the_way, .. }, _) => Err(RiseError::LevelHeld { to, in_the_way }),
     };
     // Raise no pool while any node blocks the rise: a node may still have to be downgraded.
     let (planned, youngest) = ready(Level::FIRST).await?;
@@ -334,7 +353,11 @@ async fn raise(
     }
     let (Rise { to, starts, .. }, _) = ready(planned.to).await?;
     let to = to.min(planned.to);
-    admin.decide(Command::Cluster(ClusterCommand::RaiseLevel { to, starts })).await?;
+    admin
+        .cluster
+        .propose(&Command::Cluster(ClusterCommand::RaiseLevel { to, starts }))
+        .await?
+        .into_result()?;
     tracing::info!(%to, "the cluster has risen to a feature level");
     Ok(())
 }

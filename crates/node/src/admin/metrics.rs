@@ -159,7 +159,7 @@ pub fn describe_metrics() {
     for (name, text) in COUNTERS {
         describe_counter!(name, text);
     }
-    for (name, text) in GAUGES.into_iter().chain(super::backups::metrics::GAUGES) {
+    for (name, text) in GAUGES.into_iter().chain(super::backup_metrics::GAUGES) {
         describe_gauge!(name, text);
     }
     for (name, text) in HISTOGRAMS {
@@ -188,7 +188,7 @@ impl Admin {
         if let Some(member) = self.cluster.group() {
             counter!("ballast_cluster_changes_total").absolute(self.cluster.state().revision());
             group(self, CLUSTER_GROUP, member);
-            super::backups::metrics::collect(self);
+            super::backup_metrics::collect(self);
         }
         let volume_groups = self.groups.volume_groups();
         gauge!("ballast_replicas").set(volume_groups.len() as f64);

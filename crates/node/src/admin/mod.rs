@@ -1,38 +1,23 @@
-//! A node's administrative operations, independent of any protocol. The daemon serves them over
-//! gRPC.
+//! What a shard tells of itself: its reports, load and metrics, and its pool's feature level. Peers
+//! and the control plane ask for these.
 
 mod accept_loss;
-pub mod attributes;
-pub mod backups;
-pub mod changed_blocks;
-mod error;
-pub mod keys;
-mod leasing;
+mod backup_metrics;
 mod level;
 pub mod load;
 mod metrics;
-mod nodes;
-mod notices;
-mod replicas;
-mod rewrites;
 pub mod security;
-pub mod snapshot_groups;
-mod snapshots;
-mod state_room;
-pub mod trash;
-mod verify;
-mod volumes;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{DiskClass, GroupId, NodeId, NodeShard, PoolId, ReplicaId, ShardId};
+use ballast_block::{DiskClass, GroupId, NodeId, NodeShard, ReplicaId, ShardId};
 use ballast_cluster::backups::calendar::time_zone;
 use ballast_cluster::health::{Observation, WatchV1};
 use ballast_cluster::pools::PoolCommand;
-use ballast_cluster::{ClusterState, Command, InTheWay, PoolState, Reply};
+use ballast_cluster::{ClusterState, Command, InTheWay, PoolState};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::pool::{Pool, RecoveryReport};
@@ -51,27 +36,12 @@ use crate::repair::{Finding, Repair, Resyncs, ScrubNow};
 use crate::shards::PoolLevels;
 use crate::space::Space;
 
-pub use self::error::AdminError;
-pub use self::leasing::LeaseAsk;
-pub use self::level::LevelNow;
+pub use self::accept_loss::LossNotAccepted;
+pub use self::level::{LevelNow, RiseError};
 pub use self::metrics::describe_metrics;
-pub use self::rewrites::RollbackAsk;
-pub use self::snapshots::{CloneAsk, CloneSource};
-pub use self::volumes::{Placing, READY_MAX};
 
 /// Longest that a node with a failed disk keeps running in order to report the failure.
 const FAILURE_REPORT_MAX: Duration = Duration::from_secs(2);
-
-/// The successor of an abandoned pool.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Replacement {
-    /// A new pool for shard 0, to be formatted with this member of the cluster group.
-    Member(ReplicaId),
-    /// A new pool for another shard, to be formatted without such a member.
-    NoMember,
-    /// The replacement is already serving.
-    Serves,
-}
 
 /// What the operating system says about a pool's disk or file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -84,7 +54,7 @@ pub struct DiskNow {
     pub class: Option<DiskClass>,
 }
 
-/// The administrative operations of one shard. It delegates to the modules below.
+/// One shard's answers about itself. It asks the modules below.
 pub struct Admin {
     env: Env,
     config: Rc<NodeConfig>,
@@ -95,11 +65,9 @@ pub struct Admin {
     migration_blockers: RefCell<Vec<InTheWay>>,
     stands_in: Option<Rc<StartNodeError>>,
     disk: Cell<DiskNow>,
-    state_room: state_room::StateRoom,
-    desk: backups::Desk,
+
     watch: RefCell<Option<WatchV1>>,
-    /// Held while a rekey begins, so that the next one counts its space.
-    rekey_turn: tokio::sync::Mutex<()>,
+
     recovery: RecoveryReport,
     stopping: watch::Sender<bool>,
     levels: PoolLevels,
@@ -130,11 +98,10 @@ impl Admin {
             begun: context.begun,
             opened_in: context.opened_in,
             migration_blockers: RefCell::default(),
-            rekey_turn: tokio::sync::Mutex::default(),
+
             stands_in: context.stands_in.clone(),
             disk: Cell::default(),
-            state_room: Default::default(),
-            desk: Default::default(),
+
             watch: RefCell::default(),
             recovery: context.recovery.clone(),
             stopping: context.stopping.clone(),
@@ -230,25 +197,6 @@ impl Admin {
         true
     }
 
-    /// Abandons a node's pool for good, so that a fresh one can replace it. Without `force`,
-    /// refuses if a volume or the cluster group would be left without a majority in sync.
-    pub async fn replace_pool(
-        &self,
-        seen: &Observation,
-        pool: PoolId,
-        force: bool,
-    ) -> Result<Replacement, AdminError> {
-        let node = seen.check_abandon(pool, force)?.node;
-        let replace = Command::Pool(PoolCommand::Replace { node, pool, guarded: !force });
-        match self.cluster.propose(&replace).await? {
-            Reply::Replacing { member } => Ok(Replacement::Member(member)),
-            Reply::Abandoned => Ok(Replacement::NoMember),
-            Reply::Done => Ok(Replacement::Serves),
-            Reply::Refused(refusal) => Err(refusal.into()),
-            reply => unreachable!("replacing a pool was answered {reply:?}"),
-        }
-    }
-
     /// Begins an observation with what this node knows without asking.
     pub fn observation(&self) -> Observation {
         Observation::new(self.config.node, self.members().count(), self.cluster_state().clone())
@@ -325,8 +273,8 @@ impl Admin {
         self.disk.get()
     }
 
-    /// Takes what the shard's upkeep has seen, for the reports.
-    pub(crate) fn note_watch(&self, watch: WatchV1) {
+    /// Takes the planner's clocks, for the reports.
+    pub fn note_watch(&self, watch: WatchV1) {
         self.watch.replace(Some(watch));
     }
 

@@ -19,7 +19,7 @@ use crate::config::NodeConfig;
 use crate::shards::Proposal;
 
 /// The handle on the cluster group of a shard other than 0.
-pub(crate) struct ClusterCopy {
+pub struct ClusterCopy {
     env: Env,
     pub(super) config: Rc<NodeConfig>,
     held: RefCell<Held>,

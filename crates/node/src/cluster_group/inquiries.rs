@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ballast_block::NodeId;
 use ballast_cluster::nodes::{self, RosterCommand};
-use ballast_cluster::{ClusterState, Command, Past, PoolState, Reply};
+use ballast_cluster::{Coded, Error, ClusterState, Command, Past, PoolState, Reply};
 use ballast_env::network::Address;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::Replica;
@@ -44,31 +44,36 @@ pub(crate) async fn answer(cluster: &ClusterGroup, links: &Links, inquiry: Inqui
     };
     match granted {
         Ok(ids) => (answer.node, answer.member) = ids,
-        Err(refusal) => answer.refusal = refusal,
+        Err(error) => (answer.refusal, answer.refusal_reason) = (error.message, error.reason.to_string()),
     }
     answer
 }
+
+#[derive(Debug, thiserror::Error, Coded)]
+#[code(FailedPrecondition)]
+#[error("{0} is still heard: does another machine have its name?")]
+struct NodeStillHeard(NodeId);
 
 async fn stand_in(
     cluster: &ClusterGroup,
     links: &Links,
     node: NodeId,
-) -> Result<(u32, u64), String> {
+) -> Result<(u32, u64), Error> {
     if node == links.identity().node || links.peer(node.first_shard()).is_some() {
-        return Err(format!("{node} is still heard: does another machine have its name?"));
+        return Err(NodeStillHeard(node).into());
     }
     grant(cluster, RosterCommand::StandIn(node)).await
 }
 
-async fn grant(cluster: &ClusterGroup, command: RosterCommand) -> Result<(u32, u64), String> {
-    match cluster.propose(&Command::Roster(command)).await.map_err(|error| error.to_string())? {
+async fn grant(cluster: &ClusterGroup, command: RosterCommand) -> Result<(u32, u64), Error> {
+    match cluster.propose(&Command::Roster(command)).await?.into_result()? {
         Reply::Joined { node, member } => Ok((node.0, member.0)),
-        Reply::Refused(refusal) => Err(refusal.to_string()),
+        
         reply => unreachable!("a request for a member id was answered {reply:?}"),
     }
 }
 
-async fn join(cluster: &ClusterGroup, asked: JoinV1) -> Result<(u32, u64), String> {
+async fn join(cluster: &ClusterGroup, asked: JoinV1) -> Result<(u32, u64), Error> {
     let command = RosterCommand::Join {
         name: asked.name.clone(),
         peer_address: asked.address.clone(),

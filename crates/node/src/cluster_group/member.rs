@@ -83,7 +83,8 @@ pub fn cluster_replica(node: NodeId) -> ReplicaId {
 }
 
 /// A cluster command was not confirmed. It may still have been applied.
-#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[derive(Clone, Debug, Error, PartialEq, Eq, ballast_cluster::Coded)]
+#[code(Unavailable)]
 pub enum ProposeClusterError {
     #[error(
         "the cluster group has no quorum at the moment; check that most nodes run and see each other"

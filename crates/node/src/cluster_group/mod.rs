@@ -11,6 +11,8 @@ use std::cell::Ref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_block::VolumeId;
+use ballast_cluster::volumes::VolumeCommand;
 use ballast_cluster::{ClusterState, Command, Reply};
 use ballast_env::Env;
 use ballast_env::clock::timeout;
@@ -27,7 +29,7 @@ use crate::config::NodeConfig;
 use crate::peers::connection::PeerError;
 
 /// One shard's handle on the cluster group.
-pub(crate) enum ClusterGroup {
+pub enum ClusterGroup {
     /// On shard 0.
     Member(ClusterMember),
     /// On the others.
@@ -68,19 +70,19 @@ impl ClusterGroup {
     }
 
     /// The member's Raft group, on shard 0.
-    pub(crate) fn group(&self) -> Option<&Group> {
+    pub fn group(&self) -> Option<&Group> {
         self.member().map(ClusterMember::group)
     }
 
     /// The state as known here; may be behind the leader's.
-    pub(crate) fn state(&self) -> Ref<'_, ClusterState> {
+    pub fn state(&self) -> Ref<'_, ClusterState> {
         match self {
             Self::Member(member) => member.state(),
             Self::Copy(copy) => copy.state(),
         }
     }
 
-    pub(crate) fn members(&self) -> Members {
+    pub fn members(&self) -> Members {
         Members::of(self.config(), &self.state())
     }
 
@@ -105,7 +107,7 @@ impl ClusterGroup {
     }
 
     /// Waits until the state as known here is `such`, for at most `limit`. Returns whether it is.
-    pub(crate) async fn until(
+    pub async fn until(
         &self,
         env: &Env,
         limit: Duration,
@@ -119,6 +121,14 @@ impl ClusterGroup {
         such(&self.state())
     }
 
+    /// Waits until this shard has applied everything that the group decided before this call.
+    pub async fn read_barrier(&self) -> Result<(), ballast_cluster::Error> {
+        // A no-op, as no volume has this id. Once it is applied here, so are all earlier entries.
+        let nothing = VolumeCommand::Delete { volume: VolumeId::from_bytes([0; 16]) };
+        self.propose(&nothing.into()).await?;
+        Ok(())
+    }
+
     /// Proposes a peer's command, if the member here leads.
     pub(crate) async fn answer_proposal(
         &self,
@@ -129,7 +139,7 @@ impl ClusterGroup {
 
     /// Gets `command` applied by the group, whichever node leads, and waits until it is known here
     /// too. Commands are idempotent: a retry does no harm.
-    pub(crate) async fn propose(&self, command: &Command) -> Result<Reply, ProposeClusterError> {
+    pub async fn propose(&self, command: &Command) -> Result<Reply, ProposeClusterError> {
         match self {
             Self::Member(member) => member.propose(command).await,
             Self::Copy(copy) => copy.propose(command).await,

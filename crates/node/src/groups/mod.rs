@@ -53,7 +53,8 @@ pub(crate) use self::doubt::{AcceptLossV1, AcceptedLossV1};
 pub(crate) use self::leadership::calls::LeaderCall;
 pub use self::leadership::calls::LeaseError;
 pub(crate) use self::leadership::quiesce::answer_sleep;
-pub(crate) use self::leadership::{MoveLeaderV1, Moved, MovedV1, TakeLeadV1, hand_over};
+pub use self::leadership::{MoveLeaderV1, Moved};
+pub(crate) use self::leadership::{MovedV1, TakeLeadV1, hand_over};
 use self::lifecycle::registration::Registration;
 pub(crate) use self::raft_server::DIVERGED;
 pub use self::report::Cover;
@@ -61,9 +62,12 @@ pub(crate) use self::report::ReportAskV1;
 pub(crate) use self::round_robin::RoundRobin;
 pub(crate) use self::snapshots::flattening::{DeepClones, DeletedBases};
 use self::snapshots::holds::Reservations;
-pub(crate) use self::snapshots::holds::{EndHoldV1, Held, HoldV1, Leader, PrepareHoldV1};
-pub(crate) use self::snapshots::queries::{ChangedAskV1, SnapshotBytesAskV1};
-pub(crate) use self::snapshots::rewrite_cost::{CostAskV1, check_room_beside, running_beside};
+pub use self::snapshots::holds::{Held, Leader};
+pub use self::snapshots::queries::ChangedAskV1;
+pub use self::snapshots::rewrite_cost::{check_room_beside, running_beside};
+pub(crate) use self::snapshots::holds::{EndHoldV1, HoldV1, PrepareHoldV1};
+pub(crate) use self::snapshots::queries::SnapshotBytesAskV1;
+pub(crate) use self::snapshots::rewrite_cost::CostAskV1;
 pub(crate) use self::snapshots::{Rewrites, Snapshots};
 use crate::cluster_group::ClusterGroup;
 use crate::config::NodeConfig;
@@ -78,7 +82,7 @@ pub use ballast_cluster::health::{
     NodeReportV1, RebuildV1, ReplicaReportV1, RewriteReportV1, StallV1, WriterV1,
 };
 
-pub(crate) struct Groups {
+pub struct Groups {
     env: Env,
     config: Rc<NodeConfig>,
     shard: ShardId,
@@ -224,7 +228,7 @@ impl Groups {
     }
 
     /// This shard.
-    pub(crate) fn place(&self) -> NodeShard {
+    pub fn place(&self) -> NodeShard {
         self.config.node.at(self.shard)
     }
 
@@ -284,7 +288,7 @@ fn member_of(state: &ClusterState, replica: &Replica) -> Member {
 
 /// Waits briefly for the local replica to apply `sequence`, before it is compared or combined with
 /// a peer's. Returns whether it has.
-pub(crate) async fn catch_up(group: &Group, sequence: Sequence) -> bool {
+pub async fn catch_up(group: &Group, sequence: Sequence) -> bool {
     let mut applied = group.applied();
     let reached = applied.wait_for(|_| group.replica().applied_sequence() >= sequence);
     let reached = timeout(group.env(), Duration::from_millis(PIN_WAIT_MS_MAX), reached).await;

@@ -35,7 +35,7 @@ impl Call for JobRateAskV1 {
 
 impl Hosts {
     /// In bytes a second; `None` for any rate. A shard that does not answer has no say.
-    pub(crate) async fn lowest_job_rate(&self, group_id: GroupId) -> Option<u64> {
+    pub async fn lowest_job_rate(&self, group_id: GroupId) -> Option<u64> {
         let mut others = self.groups.recorded_places(group_id);
         others.retain(|&place| place != self.groups.place() && self.links.is_up(place));
         let ask = async |place| {

@@ -32,7 +32,7 @@ use ballast_volume::volume_group::VolumeGroup;
 use futures_util::{Stream, StreamExt};
 use tokio::sync::{Notify, watch};
 
-pub(crate) use self::client::job::JobClient;
+pub use self::client::job::JobClient;
 pub use self::meters::BUCKET_BOUNDS_US;
 use self::meters::Meters;
 pub(crate) use self::meters::{KINDS, Times};
@@ -53,7 +53,7 @@ use crate::peers::links::Links;
 use crate::peers::wire::Frame;
 use crate::shards::ShardChannels;
 
-pub(crate) struct Hosts {
+pub struct Hosts {
     env: Env,
     config: Rc<NodeConfig>,
     shard: ShardId,

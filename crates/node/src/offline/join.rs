@@ -4,6 +4,7 @@
 use std::io::ErrorKind::PermissionDenied;
 
 use ballast_block::{ClusterId, NodeId, ReplicaId};
+use ballast_cluster::nodes::NodeError;
 use ballast_env::Env;
 use ballast_env::network::Address;
 use thiserror::Error;
@@ -13,6 +14,11 @@ use crate::config::NodeConfig;
 use crate::peers::inquiry::{InquiryV1, JoinV1, Silent, resolve};
 use crate::peers::links::OTHER_CREATION;
 use crate::security::Security;
+
+/// Only a first pool tells two clusters apart, and both number their nodes from 1.
+const MAY_BE_OTHERS: &str = "But without its first pool the node can't tell whose answer that is: \
+    a second cluster from the same file may have removed its own node of that number. Empty no \
+    disk before `ballastctl volume list` at the nodes of `join` has shown your volumes";
 
 /// What a first pool is formatted with. It must be used for one pool only.
 #[derive(Clone, Debug)]
@@ -102,7 +108,10 @@ pub(super) async fn ask(
         return Err(JoinError::Refused(format!("{address} and {other}: {OTHER_CREATION}")));
     }
     match request.ask(env, security, address).await {
-        Ok((_, Some(answer))) if answer.node == 0 => Err(JoinError::Refused(answer.refusal)),
+        Ok((_, Some(answer))) if answer.refusal_reason == NodeError::NODE_REMOVED.as_str() => {
+Err(JoinError::Refused(format!("{}. {MAY_BE_OTHERS}", answer.refusal)))
+}
+Ok((_, Some(answer))) if answer.node == 0 => Err(JoinError::Refused(answer.refusal)),
         Ok((peer, Some(answer))) => {
             let (node, member) = (NodeId(answer.node), ReplicaId(answer.member));
             Ok(Grant { node, member, creation: peer.creation, founders: Vec::new() })

@@ -209,7 +209,7 @@ impl Links {
     }
 
     /// Whether that is this node, or one that it has a link to.
-    pub(crate) fn reaches(&self, node: NodeId) -> bool {
+    pub fn reaches(&self, node: NodeId) -> bool {
         node == self.identity().node
             || self.linked_shard_of(node).is_some()
             || self.channels.is_reached(node)
@@ -534,7 +534,7 @@ impl Links {
     }
 
     /// Whether that is this shard or one that it has a link to, and has its pool. Counts as a need.
-    pub(crate) fn is_up(&self, peer: NodeShard) -> bool {
+    pub fn is_up(&self, peer: NodeShard) -> bool {
         self.need(peer);
         let own = Some(self.identity()).filter(|own| own.place() == peer);
         own.or_else(|| self.peer(peer)).is_some_and(|identity| !identity.is_stand_in)

@@ -18,7 +18,7 @@ pub mod links;
 mod out_queue;
 pub mod raft_codec;
 pub(crate) mod raft_net;
-pub(crate) mod redirect;
+pub mod redirect;
 mod stalls;
 pub(crate) mod tls;
 pub(crate) mod transfers;

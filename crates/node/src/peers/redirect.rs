@@ -22,7 +22,7 @@ const UNAVAILABLE: u32 = 2;
 
 /// The caller must ask elsewhere, or again. What it asked for may have happened all the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Redirect {
+pub enum Redirect {
     /// The member there does not lead; it may know who does.
     NotLeader(Option<Member>),
     /// No member runs there, or the node gave no answer that this one understands.

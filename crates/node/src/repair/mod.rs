@@ -36,8 +36,7 @@ use self::rounds::Rounds;
 pub use self::scrub::ScrubNow;
 pub(crate) use self::scrub_state::Finding;
 use self::scrub_state::Scrubs;
-pub(crate) use self::verify::Layer;
-pub use self::verify::Verified;
+pub use self::verify::{Layer, Verified};
 use crate::cluster_group::ClusterGroup;
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
@@ -60,7 +59,7 @@ pub struct Resyncs {
     pub installed: u64,
 }
 
-pub(crate) struct Repair {
+pub struct Repair {
     env: Env,
     config: Rc<NodeConfig>,
     pool: Pool,

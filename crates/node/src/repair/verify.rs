@@ -39,12 +39,12 @@ const LAYER_BLOCKS: u64 = VOLUME_BLOCKS_MAX;
 
 /// A volume, as far as what is verified reads it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Layer {
-    pub(crate) group_id: GroupId,
+pub struct Layer {
+    pub group_id: GroupId,
     /// The blocks from here on are not read.
-    pub(crate) blocks: u64,
+    pub blocks: u64,
     /// The sequence of the snapshot that is read; `None` for the head.
-    pub(crate) upto: Option<Sequence>,
+    pub upto: Option<Sequence>,
 }
 
 impl Layer {
@@ -96,7 +96,7 @@ impl Repair {
     ///
     /// # Errors
     /// Each replica's reason, when no replica can be read at all.
-    pub(crate) async fn verify(&self, layers: &[Layer], from: u64) -> Result<Verified, String> {
+    pub async fn verify(&self, layers: &[Layer], from: u64) -> Result<Verified, String> {
         let top = layers.first().expect("a volume is its own first layer");
         let (mut verified, mut at) = (Verified::default(), from);
         let mut end = None;

@@ -30,9 +30,6 @@ use crate::model::{
 };
 use crate::stored::Stored;
 
-/// The feature that brings [`Stage::Verifying`].
-const VERIFYING: Feature = Feature::SkipDamaged;
-
 /// Length of [`Changes::problem`], in bytes: a sentence that names a few nodes.
 const PROBLEM_BYTES_MAX: usize = 256;
 
@@ -123,7 +120,7 @@ impl Step {
             Self::Begin { skip_verify: true, .. }
             | Self::Verified
             | Self::NotVerified(_)
-            | Self::Cancel(Cause::NotVerified | Cause::Repair) => VERIFYING,
+            | Self::Cancel(Cause::NotVerified | Cause::Repair) => Feature::VerifiedReductions,
             Self::SkipDamaged => Feature::SkipDamaged,
             Self::Cancel(Cause::NotCreated) | Self::NotCreated { .. } => Feature::ReplicaLimits,
             _ => Feature::ReplicaChanges,
@@ -157,7 +154,7 @@ pub fn change_that_adds(state: &ClusterState, new: ReplicaId) -> Option<&Change>
 /// Whether a change that only drops replicas opens in [`Stage::Verifying`]. Below that feature
 /// level, the proposer must verify the volume before it begins such a change.
 pub fn verifies_reductions(state: &ClusterState) -> bool {
-    state.level.has(VERIFYING)
+    state.level.has(Feature::VerifiedReductions)
 }
 
 pub(crate) fn change_replicas(

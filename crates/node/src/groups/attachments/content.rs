@@ -81,7 +81,7 @@ impl ContentReplyV1 {
 
 impl Groups {
     /// Sets what a volume holds; with `None`, only reads it.
-    pub(crate) async fn set_content(
+    pub async fn set_content(
         &self,
         volume: VolumeId,
         content: Option<Content>,
@@ -101,7 +101,7 @@ impl Groups {
 
     /// Returns false if the volume was recovered since its job began. Fails if the lease is not in
     /// force.
-    pub(crate) async fn declare_restored(
+    pub async fn declare_restored(
         &self,
         volume: &Volume,
         content: Content,
@@ -113,7 +113,7 @@ impl Groups {
         Ok(reply.recoveries == recoveries || self.env.is_planted(PlantedBug::RecoveredRestoreEnds))
     }
 
-    pub(crate) async fn restore_state(&self, volume: &Volume) -> Result<RestoredV1, LeaseError> {
+    pub async fn restore_state(&self, volume: &Volume) -> Result<RestoredV1, LeaseError> {
         self.ask_leader(volume, RestoredAskV1::default()).await
     }
 }
@@ -171,7 +171,7 @@ pub(crate) struct RestoredAskV1 {
 
 /// What a volume's log says of the jobs that have filled it.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(crate) struct RestoredV1 {
+pub struct RestoredV1 {
     #[prost(bool, tag = "3")]
     pub(crate) is_restored: bool,
     /// A standby's job has begun to write over the volume, and not finished.

@@ -61,7 +61,7 @@ impl Call for CommitLeasesV1 {
 
 /// The volume's log has the leases and the size that were asked for.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(crate) struct CommittedV1 {
+pub struct CommittedV1 {
     /// The lease that the caller named is no longer among them.
     #[prost(bool, tag = "7")]
     pub(crate) lease_ended: bool,
@@ -94,7 +94,7 @@ impl Groups {
     /// Has the volume's leader commit the leases and the size that the cluster group knows. After
     /// that no write under an ended lease is applied. `lease` is the one whose holder waits for
     /// this.
-    pub(crate) async fn commit_leases(
+    pub async fn commit_leases(
         &self,
         volume: VolumeId,
         lease: Option<Epoch>,
@@ -116,7 +116,7 @@ impl Groups {
     /// Has the volume's leader catch up with this node's copy of the cluster's state, or hand over,
     /// and begin at once with the snapshots that are open there
     /// (`crates/node/src/groups/snapshots/mod.rs`).
-    pub(crate) async fn ask_for_snapshots(&self, volume: &Volume) -> Result<(), LeaseError> {
+    pub async fn ask_for_snapshots(&self, volume: &Volume) -> Result<(), LeaseError> {
         let ask = CommitLeasesV1::knowing(self.cluster.state().revision());
         self.ask_leader(volume, ask).await.map(drop)
     }

@@ -59,7 +59,7 @@ impl MemberV1 {
         ReplicaId(self.id)
     }
 
-    pub(super) fn place(&self) -> NodeShard {
+    pub fn place(&self) -> NodeShard {
         NodeId(self.node).at(ShardId(self.shard))
     }
 }

@@ -20,13 +20,16 @@ const SEARCH_MAX: Duration = Duration::from_secs(10);
 pub(in crate::groups) const ATTEMPT_MAX: Duration = Duration::from_secs(2);
 
 /// Why a volume's group did not commit a change of leases, size or content.
-#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[derive(Clone, Debug, Error, PartialEq, Eq, ballast_cluster::Coded)]
+#[code(FailedPrecondition)]
 pub enum LeaseError {
-    #[error("there is no volume {0}: see the list of volumes")]
-    VolumeUnknown(VolumeId),
+    #[code(NotFound)]
+    #[error("there is no volume \"{0}\": see `ballastctl volume list`")]
+    VolumeNotFound(VolumeId),
     /// No leader replied in time. The cluster group's decision stands, and a retry completes it.
     #[error("volume {0:?} has no quorum of replicas: check its nodes, then ask again")]
-    NoQuorum(String),
+    #[code(Unavailable)]
+    VolumeHasNoQuorum(String),
     /// The caller tried to set a volume's content under a lease that does not allow writing.
     #[error(
         "lease {} of volume {volume:?} is not in force, or only reads: its statement about the content is ignored", .epoch.get()
@@ -69,7 +72,7 @@ impl Groups {
                 }
             }
             if self.env.now() >= end || *self.stopping.borrow() {
-                return Err(LeaseError::NoQuorum(volume.name.clone()));
+                return Err(LeaseError::VolumeHasNoQuorum(volume.name.clone()));
             }
             self.env.sleep(backoff.pause()).await;
         }
@@ -98,7 +101,7 @@ impl Groups {
 
     /// A copy of the cluster's record of a volume.
     pub(in crate::groups) fn known_volume(&self, volume: VolumeId) -> Result<Volume, LeaseError> {
-        self.cluster.state().volume(volume).cloned().ok_or(LeaseError::VolumeUnknown(volume))
+        self.cluster.state().volume(volume).cloned().ok_or(LeaseError::VolumeNotFound(volume))
     }
 
     pub(crate) fn leader_candidates(&self, group_id: GroupId) -> Candidates {

@@ -54,12 +54,12 @@ impl Call for TakeLeadV1 {
 }
 
 impl MoveLeaderV1 {
-    pub(crate) fn new(to: NodeId, suspect: Option<ReplicaId>) -> Self {
+    pub fn new(to: NodeId, suspect: Option<ReplicaId>) -> Self {
         Self { node: to.0, suspect: suspect.map_or(0, |replica| replica.0), holds: false }
     }
 
     /// For a `leader` that an administrator has asked for.
-    pub(crate) fn holding(leader: NodeId) -> Self {
+    pub fn holding(leader: NodeId) -> Self {
         Self { holds: true, ..Self::new(leader, None) }
     }
 }
@@ -97,7 +97,7 @@ const REFUSED: u32 = 3;
 
 /// A leader's decision on a request to hand over.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Moved {
+pub enum Moved {
     /// It has begun the transfer to that node, or is that node.
     To(NodeId),
     /// The leader stays, for this reason.
@@ -156,7 +156,7 @@ impl Groups {
     }
 
     /// Asks `leader`, which is another shard, to hand over.
-    pub(crate) async fn ask_to_move(
+    pub async fn ask_to_move(
         &self,
         group_id: GroupId,
         leader: NodeShard,
@@ -183,7 +183,7 @@ impl Groups {
     }
 
     /// Answers a peer's request for a change of leader. A suspect sends one to force a newer term.
-    pub(crate) async fn answer_move_leader(
+    pub async fn answer_move_leader(
         &self,
         group_id: GroupId,
         ask: MoveLeaderV1,

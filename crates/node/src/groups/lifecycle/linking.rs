@@ -105,7 +105,7 @@ impl Groups {
     }
 
     /// The shards that share a volume with this one.
-    pub(crate) fn partners(&self) -> BTreeSet<NodeShard> {
+    pub fn partners(&self) -> BTreeSet<NodeShard> {
         self.cluster.state().partners_of(self.pool.id()).map(|pool| pool.place()).collect()
     }
 }

@@ -12,7 +12,6 @@ use std::time::Duration;
 use ballast_block::{GroupId, PoolId, SnapshotId};
 use ballast_cluster::pools::PoolCommand;
 use ballast_cluster::replicas::{Cause, ReplicaCommand, Step, has_majority};
-use ballast_cluster::volumes::VolumeCommand;
 use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Volume, VolumePhase};
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;

@@ -93,10 +93,9 @@ pub(super) async fn announce(groups: &Rc<Groups>) {
     let identity = groups.links.identity();
     let known = groups.cluster.state().pool(identity.pool).map(|pool| pool.shard);
     if let Some(known) = known.filter(|&known| known != identity.shard) {
-        // The cluster would refuse this too, but only as text. Detected here, the refusal is
-        // permanent.
+        // The cluster would refuse this too. Detected here, the refusal is permanent.
         let (pool, reported) = (identity.pool, identity.shard);
-        let refusal = PoolError::PoolShardDiffers { pool, known, reported }.into();
+        let refusal = PoolError::PoolShardDiffers { pool, known, reported };
         return groups.refuse(&refusal.to_string());
     }
     if is_stranger(groups) {

@@ -33,6 +33,10 @@ impl Changer<'_> {
     /// members, because a command that has failed may still be applied.
     pub(super) async fn step(&self) -> bool {
         let Some(change) = self.volume.part.change() else { return self.widen().await };
+        if change.stage == Stage::Verifying {
+            // The cluster group's leader ends this stage.
+            return false;
+        }
         let voters = self.leading.voters();
         let made = self.new_learners(change);
         if self.volume.part.is_switching() || change.add.iter().any(|id| voters.contains(id)) {
@@ -65,8 +69,8 @@ impl Changer<'_> {
         let report = Step::Report { term, index, voters, learners };
         let after = propose(self.groups, self.volume.change_command(report)).await;
         if let Some(after) = after.filter(|volume| volume.part.change().is_none()) {
-            tracing::info!(volume = after.name, replicas = ?after.replicas,
-                cancelled = ?after.changes.cancelled, "the change of replicas has ended");
+            tracing::info!(volume = after.name, replicas = ?after.part.replicas,
+                cancelled = ?after.part.changes.cancelled, "the change of replicas has ended");
         }
     }
 
@@ -108,7 +112,7 @@ impl Changer<'_> {
         }
         let ask = Step::Approve { term: self.leading.term, voters: after.clone() };
         if let Some(answer) = propose(self.groups, self.volume.change_command(ask)).await
-            && answer.is_switching()
+            && answer.part.is_switching()
             && self.commit_approval(&answer).await
             && self.is_safe_now().await
         {
@@ -134,7 +138,7 @@ impl Changer<'_> {
         let bytes = [(own.group_id(), own.used_bytes() + own.history_bytes())].into();
         let observed = Observed { absent, bytes, ..Observed::default() };
         match changes::plan(self.state, self.volume, wish, &observed) {
-            Ok(Some(begin)) => propose(self.groups, begin).await.is_some(),
+            Ok(Some(plan)) => propose(self.groups, plan.command).await.is_some(),
             // `status` says that the volume lacks replicas.
             Ok(None) | Err(_) => false,
         }

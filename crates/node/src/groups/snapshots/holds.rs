@@ -141,7 +141,7 @@ impl LeaderCall for EndHoldV1 {
 
 /// Where a volume's leader was found.
 #[derive(Clone, Copy)]
-pub(crate) struct Leader {
+pub struct Leader {
     place: NodeShard,
     group_id: GroupId,
     reservation: Option<u64>,
@@ -149,7 +149,7 @@ pub(crate) struct Leader {
 
 /// A hold that has begun.
 #[derive(Clone, Copy)]
-pub(crate) struct Held {
+pub struct Held {
     leader: Leader,
     ticket: u64,
 }
@@ -157,7 +157,7 @@ pub(crate) struct Held {
 impl Leader {
     /// Finds the leader, wakes it, and has it catch up with this node's copy of the cluster's
     /// state. With `reserve_for`, the leader then cuts nothing until that attempt tells it to.
-    pub(crate) async fn prepare(
+    pub async fn prepare(
         groups: &Groups,
         volume: &Volume,
         reserve_for: Option<Id>,
@@ -173,21 +173,21 @@ impl Leader {
     }
 
     /// Has the same leader catch up with this node's copy of the cluster's state again.
-    pub(crate) async fn catch_up(self, groups: &Groups) -> bool {
+    pub async fn catch_up(self, groups: &Groups) -> bool {
         let cluster_revision = groups.cluster.state().revision();
         let step = PrepareHoldV1 { cluster_revision, reserve_for: None };
         self.ask(groups, step, RESERVATION_MAX).await.is_ok()
     }
 
     /// Ends its reservation, if it has one. If the call is lost, the reservation ends by itself.
-    pub(crate) async fn release(self, groups: &Groups) {
+    pub async fn release(self, groups: &Groups) {
         if self.reservation.is_some() {
             Held { leader: self, ticket: 0 }.end(groups).await;
         }
     }
 
     /// `None` if it does not say so before the other volumes' holds are over.
-    pub(crate) async fn hold(self, groups: &Groups) -> Option<Held> {
+    pub async fn hold(self, groups: &Groups) -> Option<Held> {
         let reply = self.ask(groups, HoldV1 {}, HOLD_MAX).await.ok()?;
         Some(Held { leader: self, ticket: reply.ticket })
     }
@@ -209,7 +209,7 @@ impl Leader {
 
 impl Held {
     /// Ends it at once. If the call is lost, it ends by itself.
-    pub(crate) async fn end(self, groups: &Groups) {
+    pub async fn end(self, groups: &Groups) {
         let reservation = self.leader.reservation;
         let step = EndHoldV1 { ticket: self.ticket, snapshot: None, reservation };
         let _ = self.leader.ask(groups, step, HOLD_MAX).await;
@@ -217,7 +217,7 @@ impl Held {
 
     /// Ends it once `snapshot` is cut. Returns the cut and how long hosts have waited, if the
     /// leader confirms it.
-    pub(crate) async fn end_at_cut(
+    pub async fn end_at_cut(
         self,
         groups: &Groups,
         snapshot: SnapshotId,
@@ -272,7 +272,7 @@ impl Reservations {
         self.open.borrow().get(&group_id).filter(|open| open.ticket == ticket).map(|open| open.term)
     }
 
-    pub(super) fn end(&self, group_id: GroupId, ticket: u64) {
+    pub fn end(&self, group_id: GroupId, ticket: u64) {
         if self.term_of(group_id, ticket).is_some() {
             self.open.borrow_mut().remove(&group_id);
             self.ended.notify_waiters();

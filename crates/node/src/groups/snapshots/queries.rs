@@ -24,7 +24,7 @@ const SEARCH_MAX: Duration = Duration::from_secs(10);
 
 /// Asks for a page of changes.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct ChangedAskV1 {
+pub struct ChangedAskV1 {
     #[prost(bytes = "vec", tag = "1")]
     snapshot: Vec<u8>,
     /// The older snapshot; none asks for all data.
@@ -59,7 +59,7 @@ impl Call for ChangedAskV1 {
 }
 
 impl ChangedAskV1 {
-    pub(crate) fn new(snapshot: SnapshotId, since: Option<SnapshotId>, from: u64) -> Self {
+    pub fn new(snapshot: SnapshotId, since: Option<SnapshotId>, from: u64) -> Self {
         let bytes = |id: SnapshotId| id.as_bytes().to_vec();
         Self { snapshot: bytes(snapshot), since: since.map(bytes), from }
     }
@@ -67,7 +67,7 @@ impl ChangedAskV1 {
 
 impl Groups {
     /// The page of the first replica that answers. A rough one counts only if no other is better.
-    pub(crate) async fn changed_blocks(
+    pub async fn changed_blocks(
         &self,
         group_id: GroupId,
         ask: &ChangedAskV1,
@@ -112,7 +112,7 @@ impl Groups {
 
     /// The bytes of each snapshot, from the first whole replica that answers; the leader is asked
     /// first. The error has each node's reason.
-    pub(crate) async fn snapshot_bytes(
+    pub async fn snapshot_bytes(
         &self,
         group_id: GroupId,
     ) -> Result<BTreeMap<SnapshotId, u64>, String> {

@@ -57,7 +57,7 @@ pub(crate) struct CostV1 {
 impl Groups {
     /// The connection of a writer without a lease, in words, if there is one. Call it on the
     /// volume's shard.
-    pub(crate) async fn writer_without_lease(
+    pub async fn writer_without_lease(
         &self,
         volume: &Volume,
     ) -> Result<Option<String>, LeaseError> {
@@ -70,7 +70,7 @@ impl Groups {
 
     /// What a rollback to `back_to` would write, or without it a flatten. Its time grows with that.
     /// Call it on the volume's shard.
-    pub(crate) async fn rewrite_cost(
+    pub async fn rewrite_cost(
         &self,
         volume: &Volume,
         back_to: Option<SnapshotId>,
@@ -88,7 +88,7 @@ impl Groups {
 }
 
 /// A rollback or a flatten that may still add to its pools.
-pub(crate) struct Running {
+pub struct Running {
     volume: Volume,
     /// The snapshot of a rollback.
     back_to: Option<SnapshotId>,
@@ -99,7 +99,7 @@ pub(crate) struct Running {
 
 impl Running {
     /// Asks its leader how much is really left. Call it on the volume's shard.
-    pub(crate) async fn count(&mut self, groups: &Groups) {
+    pub async fn count(&mut self, groups: &Groups) {
         if let Ok(cost) = groups.rewrite_cost(&self.volume, self.back_to).await {
             self.adds_bytes = cost.write_bytes.saturating_sub(cost.freed_bytes);
         }
@@ -107,7 +107,7 @@ impl Running {
 }
 
 /// The rewrites of the other volumes that share a pool with `volume`.
-pub(crate) fn running_beside(state: &ClusterState, volume: &Volume) -> Vec<Running> {
+pub fn running_beside(state: &ClusterState, volume: &Volume) -> Vec<Running> {
     let pools_of = |volume: &Volume| {
         state.replicas_of(volume.part.group_id).map(|replica| replica.pool).collect()
     };
@@ -126,7 +126,7 @@ pub(crate) fn running_beside(state: &ClusterState, volume: &Volume) -> Vec<Runni
 }
 
 /// Like [`Volume::check_room`], but each pool must also have room for the rewrites `beside` it.
-pub(crate) fn check_room_beside(
+pub fn check_room_beside(
     state: &ClusterState,
     volume: &Volume,
     (adds_bytes, percent): (u64, u64),

@@ -22,25 +22,25 @@ use crate::hosts::Hosts;
 const ATTACH_MAX: Duration = Duration::from_secs(10);
 
 /// A job's way to a snapshot, or to the volume that it fills.
-pub(crate) struct JobClient(VolumeClient);
+pub struct JobClient(VolumeClient);
 
 /// Blocks that were read. Those that no replica can read are left out.
 #[derive(Default)]
-pub(crate) struct BlocksRead {
-    pub(crate) runs: ChangedPage,
+pub struct BlocksRead {
+    pub runs: ChangedPage,
     /// The bytes of the runs of data.
-    pub(crate) data: Vec<u8>,
+    pub data: Vec<u8>,
 }
 
 impl JobClient {
-    pub(crate) fn of_snapshot(hosts: &Rc<Hosts>, volume: &Volume, snapshot: &Snapshot) -> Self {
+    pub fn of_snapshot(hosts: &Rc<Hosts>, volume: &Volume, snapshot: &Snapshot) -> Self {
         let mut client = VolumeClient::of_snapshot(hosts.clone(), volume, snapshot, None);
         client.part.is_for_job = true;
         Self(client)
     }
 
     /// Attaches under the job's lease, which ends the attachment of its last call.
-    pub(crate) async fn of_volume(
+    pub async fn of_volume(
         hosts: &Rc<Hosts>,
         volume: &Volume,
         epoch: Epoch,
@@ -56,7 +56,7 @@ impl JobClient {
         }
     }
 
-    pub(crate) async fn read(&self, runs: &ChangedPage) -> Result<BlocksRead, IoError> {
+    pub async fn read(&self, runs: &ChangedPage) -> Result<BlocksRead, IoError> {
         let mut all = BlocksRead::default();
         let reads = join_all(runs.runs.iter().map(|run| self.read_run(run.blocks.clone()))).await;
         for (run, read) in runs.runs.iter().zip(reads) {
@@ -86,7 +86,7 @@ impl JobClient {
     }
 
     /// Trims the runs without bytes. Must run to its end, as a host's write must.
-    pub(crate) async fn write(
+    pub async fn write(
         &self,
         runs: Vec<(Range<u64>, Option<Bytes>)>,
     ) -> Result<(), IoError> {
@@ -119,7 +119,7 @@ impl BlocksRead {
     }
 
     /// Each block's number and bytes.
-    pub(crate) fn blocks(&self) -> impl Iterator<Item = (u64, &[u8])> {
+    pub fn blocks(&self) -> impl Iterator<Item = (u64, &[u8])> {
         let mut data = self.data.chunks(BLOCK_SIZE);
         let all = self
             .runs

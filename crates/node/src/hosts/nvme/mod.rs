@@ -131,7 +131,7 @@ impl Hosts {
 
     /// Moves a volume's open paths to `node`, for the hosts that have a standby there. Best effort.
     /// Returns `false` if `node` has a standby that did not open in time.
-    pub(crate) async fn move_paths(&self, group_id: GroupId, node: NodeId) -> bool {
+    pub async fn move_paths(&self, group_id: GroupId, node: NodeId) -> bool {
         if node == self.config.node {
             return self.open_paths_on_node(group_id).await.flag;
         }

@@ -1,0 +1,184 @@
+//! What the cluster group's leader does about backups as time passes: it runs schedules, deletes
+//! their old snapshots, has idle series checked, and ends the restores that a recovery left in
+//! doubt.
+//!
+//! Each is a command that names what it has seen, so a new leader repeats nothing.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_cluster::backups::calendar::Due;
+use ballast_cluster::backups::{
+    Ask, BackupCommand, BackupWork, CheckWork, End, Finish, Job, Outcome, Work, orphans, schedules,
+    standby, together,
+};
+use ballast_cluster::snapshot_groups::{Delete, SnapshotGroupCommand};
+use ballast_cluster::snapshots::SnapshotCommand;
+use ballast_cluster::{ClusterState, Command, Volume};
+use ballast_env::clock::timeout;
+use ballast_env::planted::PlantedBug;
+use ballast_node::controller::{Controller, Requeue, Schedule};
+
+use crate::control::Control;
+
+/// A series without a job for so long gets one, which checks it and frees deleted backups. It is
+/// over a day, so that a nightly backup comes first.
+const IDLE_MS: u64 = 25 * 3_600_000;
+
+/// Rounds between two looks for those, and for takeovers that have failed.
+const IDLE_ROUNDS: u64 = 60;
+
+/// Longest wait for a volume's leader. The next round asks again.
+const LEADER_MAX: Duration = Duration::from_secs(2);
+
+/// Old snapshots that one round of a second deletes, and idle series that it has checked.
+const BACKUP_UPKEEP_COMMANDS_MAX: usize = 32;
+
+const ROUND: Duration = Duration::from_secs(1);
+
+pub(crate) struct Housekeeping(pub(crate) Rc<Control>);
+
+/// What one round leaves for the next.
+#[derive(Default)]
+pub(crate) struct Rounds {
+    count: u64,
+    /// The revision of the state in which no snapshot had expired.
+    tidy_at: Option<u64>,
+}
+
+impl Controller for Housekeeping {
+    type Key = ();
+    type Memory = Rounds;
+    const SCHEDULE: Schedule = Schedule::poll(ROUND);
+
+    fn all(&self, _: &ClusterState) -> Vec<()> {
+        vec![()]
+    }
+
+    async fn reconcile(&self, (): (), rounds: &mut Rounds) -> Requeue {
+        let control = &*self.0;
+        let is_unused = *control.state().backups() == Default::default();
+        if is_unused || !control.is_in_charge() {
+            return Requeue::After(ROUND);
+        }
+        rounds.count += 1;
+        run_schedules(control).await;
+        let mut commands = expired_snapshots(control, rounds);
+        if rounds.count.is_multiple_of(IDLE_ROUNDS) {
+            commands.extend(idle_series(control));
+            commands.extend(failed_takeovers(control));
+        }
+        commands.extend(settled_doubt(control, rounds.count).await);
+        for command in commands {
+            if control.cluster.propose(&command).await.is_err() {
+                break;
+            }
+        }
+        Requeue::After(ROUND)
+    }
+}
+
+async fn run_schedules(control: &Control) {
+    let all = Vec::from_iter(control.state().backups().schedules().values().cloned());
+    for schedule in all {
+        let now_ms = control.env.wall_ms();
+        let (done_ms, at_ms) =
+            match schedule.calendar().map(|calendar| calendar.due(schedule.done_ms, now_ms)) {
+                // Only the time that was due is done, so each that was missed fires too.
+                Some(Due::Now) if control.env.is_planted(PlantedBug::MissedTimesAllFire) => {
+                    let due_ms =
+                        schedule.calendar().and_then(|calendar| calendar.after(schedule.done_ms));
+                    (due_ms.unwrap_or(now_ms), Some(now_ms))
+                }
+                Some(Due::Now) => (now_ms, Some(now_ms)),
+                Some(Due::Rewind) => (now_ms, None),
+                Some(Due::Later(_)) | None => continue,
+            };
+        if super::schedules::run(control, &schedule, done_ms, at_ms).await.is_err() {
+            return;
+        }
+    }
+}
+
+fn expired_snapshots(control: &Control, rounds: &mut Rounds) -> Vec<Command> {
+    let state = control.state();
+    let has_some =
+        state.backups().schedules().values().any(|schedule| schedule.repository.is_none());
+    if !has_some || rounds.tidy_at == Some(state.revision()) {
+        return Vec::new();
+    }
+    let volumes = state.volumes().filter(|volume| volume.is_live() && !volume.snapshots.is_empty());
+    let single = volumes.flat_map(|volume| schedules::expired(&state, volume));
+    let single = single
+        .map(|snapshot| Command::Snapshot(SnapshotCommand::Delete { snapshot, force: false }));
+    let of_snapshots =
+        state.backups().schedules().values().filter(|schedule| schedule.repository.is_none());
+    let groups = of_snapshots.flat_map(|schedule| together::expired(&state, schedule));
+    let groups = groups.map(|id| SnapshotGroupCommand::Delete(Delete { id, force: false }).into());
+    let commands = Vec::from_iter(single.chain(groups).take(BACKUP_UPKEEP_COMMANDS_MAX));
+    rounds.tidy_at = commands.is_empty().then(|| state.revision());
+    commands
+}
+
+fn idle_series(control: &Control) -> Vec<Command> {
+    let (state, now_ms) = (control.state(), control.env.wall_ms());
+    let busy = BTreeSet::from_iter(state.backups().open().map(|job| (&job.repository, job.series)));
+    let idle = orphans::checked(&state).filter(|(_, _, series)| {
+        series.visited_ms.abs_diff(now_ms) >= IDLE_MS
+            && !busy.contains(&(&series.repository, series.id))
+    });
+    let check = idle.take(BACKUP_UPKEEP_COMMANDS_MAX).map(|(volume, name, series)| Job {
+        id: control.new_id(),
+        repository: series.repository.clone(),
+        series: series.id,
+        volume: Some(volume),
+        name: name.to_owned(),
+        work: Some(Work::Check(CheckWork { is_whole: false, doubts: false })),
+        asked_ms: now_ms,
+        ..Job::default()
+    });
+    check.map(|job| BackupCommand::Ask(Ask { job, ..Ask::default() }).into()).collect()
+}
+
+/// The other site goes on until one of these backups has succeeded, so none waits for a schedule.
+fn failed_takeovers(control: &Control) -> Vec<Command> {
+    let state = control.state();
+    let busy = BTreeSet::from_iter(state.backups().open().filter_map(|job| job.volume));
+    let idle = standby::takeovers(&state).filter(|(volume, _)| !busy.contains(&volume.id.0.into()));
+    let ask = idle.take(BACKUP_UPKEEP_COMMANDS_MAX).map(|(volume, series)| {
+        let job = Job {
+            id: control.new_id(),
+            repository: series.repository.clone(),
+            volume: Some(volume.id.0.into()),
+            work: Some(Work::Backup(BackupWork::default())),
+            asked_ms: control.env.wall_ms(),
+            ..Job::default()
+        };
+        Ask { job, absent: super::absent(control), begins_anew: false }
+    });
+    ask.map(|ask| BackupCommand::Ask(ask).into()).collect()
+}
+
+/// Ends one restore that is in doubt, as its volume's log says. They take turns.
+async fn settled_doubt(control: &Control, turn: u64) -> Option<Command> {
+    let (job, volume): (Job, Volume) = {
+        let state = control.state();
+        let is_in_doubt = |job: &&Job| job.restore().is_some_and(|restore| restore.is_in_doubt);
+        let all = Vec::from_iter(state.backups().open().filter(is_in_doubt));
+        let job = all[(turn as usize).checked_rem(all.len())?];
+        (job.clone(), state.volume(job.volume?.volume())?.clone())
+    };
+    let asked = timeout(&control.env, LEADER_MAX, control.groups.restore_state(&volume));
+    let (outcome, problem) = match asked.await?.ok()?.is_restored {
+        false => (Outcome::Failed, "the cluster was recovered before it had ended: restore again"),
+        true if job.restore().is_some_and(|restore| restore.skips_damaged) => (
+            Outcome::Damaged,
+            "the cluster was recovered, and no longer knows which blocks were lost",
+        ),
+        true => (Outcome::Done, ""),
+    };
+    let end = End { outcome: outcome.into(), at_ms: Some(control.env.wall_ms()), backup: None };
+    let finish = Finish { job: job.number, end, problem: problem.to_owned(), ..Finish::default() };
+    Some(BackupCommand::Finish(finish).into())
+}

@@ -1,0 +1,377 @@
+//! Backups: what administrators ask for, and a node's side of its workers
+//! (docs/internals/backup-jobs.md).
+//!
+//! The `cluster` crate decides. What a repository holds, only a worker knows, so the node asks one.
+//! Everything here runs on shard 0, except a worker's calls about blocks.
+
+mod blocks;
+mod error;
+pub(crate) mod housekeeping;
+pub mod jobs;
+mod named;
+pub(crate) mod orphans;
+pub mod restores;
+pub mod schedules;
+pub mod standby;
+pub mod workers;
+
+use std::time::Duration;
+
+use ballast_api::v1::volume_source::Source as NamedSource;
+use ballast_api::{rpc, v1 as api};
+use ballast_cluster::backups::named::Handle;
+use ballast_cluster::backups::protocol::{ListedBackup, ListedSeries, Listing, Purpose, Question};
+use ballast_cluster::backups::{
+    Ask, BackupCommand, BackupWork, CheckWork, Edit, EditWork, Id, Job, Repository, Work,
+};
+use ballast_cluster::{ClusterState, Volume};
+use ballast_secure::Role;
+
+use self::jobs::job_response;
+use crate::control::{Control, given, parse_id};
+use crate::error::{Result, invalid};
+use crate::server::{ADMINS, Audit, CONTROLLERS, Context, Handler, Needs, READERS};
+
+pub use self::error::BackupCallError;
+
+/// Longest wait for a new backup's cut.
+const CUT_MAX: Duration = Duration::from_secs(10);
+
+impl Handler for rpc::CreateBackup {
+    const ROLES: &[Role] = CONTROLLERS;
+    const NEEDS: Needs = Needs::Joined;
+
+    fn audit(request: &Self::Request) -> Option<Audit> {
+        let (NamedSource::Volume(source) | NamedSource::Snapshot(source)) =
+            request.source.as_ref()?.source.as_ref()?;
+        Audit::change("create backup", format!("{source} {}", request.repository).trim())
+    }
+
+    async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
+        let source = request.source.and_then(|source| source.source);
+        let source = source.ok_or_else(|| invalid("name a volume or a snapshot to back up"))?;
+        let id = parse_id("request_id", &request.request_id)?;
+        Ok(job_response(
+            cx,
+            back_up(cx, id, &source, &request.repository, request.new_series).await?,
+        ))
+    }
+}
+
+impl Handler for rpc::ListBackups {
+    const ROLES: &[Role] = READERS;
+    const NEEDS: Needs = Needs::Joined;
+
+    async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
+        let after =
+            given(&request.page_token).map(|token| parse_id("page_token", token)).transpose()?;
+        let (name, listing) = look_up(cx, &request.backups, Purpose::List, after).await?;
+        let id = cx.state().backups().repository(&name)?;
+        Ok(page((&name, id), listing))
+    }
+}
+
+impl Handler for rpc::DeleteBackups {
+    const ROLES: &[Role] = CONTROLLERS;
+    const NEEDS: Needs = Needs::Joined;
+
+    fn admin_only(request: &Self::Request) -> Option<&'static str> {
+        (request.now || request.force).then_some("delete backups at once, or by force")
+    }
+
+    fn audit(request: &Self::Request) -> Option<Audit> {
+        Audit::event(
+            if request.now { "delete backups at once" } else { "delete backups" },
+            &request.backups,
+        )
+    }
+
+    async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
+        let id = parse_id("request_id", &request.request_id)?;
+        let how = if request.now { Edit::DeleteAtOnce } else { Edit::Delete };
+        Ok(job_response(cx, edit(cx, id, &request.backups, how, request.force).await?))
+    }
+}
+
+impl Handler for rpc::UndeleteBackups {
+    const ROLES: &[Role] = ADMINS;
+    const NEEDS: Needs = Needs::Joined;
+
+    fn audit(request: &Self::Request) -> Option<Audit> {
+        Audit::event("undelete backups", &request.backups)
+    }
+
+    async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
+        let id = parse_id("request_id", &request.request_id)?;
+        Ok(job_response(cx, edit(cx, id, &request.backups, Edit::Undelete, false).await?))
+    }
+}
+
+impl Handler for rpc::VerifyBackups {
+    const ROLES: &[Role] = ADMINS;
+    const NEEDS: Needs = Needs::Joined;
+
+    fn audit(request: &Self::Request) -> Option<Audit> {
+        Audit::change("verify backups", &request.backups)
+    }
+
+    async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
+        let id = parse_id("request_id", &request.request_id)?;
+        Ok(job_response(cx, verify(cx, id, &request.backups).await?))
+    }
+}
+
+impl Handler for rpc::ListRepositories {
+    const ROLES: &[Role] = READERS;
+    const NEEDS: Needs = Needs::Joined;
+
+    async fn run(cx: &Context, _: Self::Request) -> Result<Self::Response> {
+        let one = |(name, id): (&String, &Id)| api::Repository {
+            name: name.clone(),
+            id: id.uuid().to_string(),
+            workers: workers_of(cx, name).into_iter().map(|(name, _)| name).collect(),
+        };
+        Ok(api::ListRepositoriesResponse {
+            repositories: cx.state().backups().repositories().iter().map(one).collect(),
+        })
+    }
+}
+
+impl Handler for rpc::ForgetRepository {
+    const ROLES: &[Role] = ADMINS;
+    const NEEDS: Needs = Needs::Joined;
+
+    fn audit(request: &Self::Request) -> Option<Audit> {
+        Audit::event("forget repository", &request.name)
+    }
+
+    async fn run(
+        cx: &Context,
+        api::ByNameRequest { name }: Self::Request,
+    ) -> Result<Self::Response> {
+        cx.read_barrier().await?;
+        let known = cx.state().backups().repository(&name).ok();
+        if let Some(id) = known {
+            cx.decide(BackupCommand::Forget(Repository { name, id }).into()).await?;
+        }
+        cx.audit.set_changed(known.is_some());
+        Ok(api::ExistedResponse { existed: known.is_some() })
+    }
+}
+
+/// The repository with that name, or the only one if the name is empty.
+async fn repository(control: &Control, name: &str) -> Result<Repository> {
+    let find = |state: &ClusterState| {
+        let all = state.backups().repositories();
+        let name = match all.keys().next() {
+            Some(only) if name.is_empty() && all.len() == 1 => only,
+            _ if name.is_empty() => {
+                return Err(
+                    BackupCallError::RepositoryNotNamed(all.keys().cloned().collect()).into()
+                );
+            }
+            _ => name,
+        };
+        Ok(Repository { name: name.to_owned(), id: state.backups().repository(name)? })
+    };
+    control.look_up(find).await
+}
+
+/// A request's job, if an earlier attempt has made one.
+async fn job_of_request(control: &Control, id: Id) -> Result<Option<Job>> {
+    control.read_barrier().await?;
+    Ok(control.state().backups().job_of_request(id).cloned())
+}
+
+async fn ask(control: &Control, job: Job, begins_anew: bool) -> Result<Job> {
+    let (id, job) = (job.id, Job { asked_ms: control.env.wall_ms(), ..job });
+    control
+        .decide(BackupCommand::Ask(Ask { job, absent: absent(control), begins_anew }).into())
+        .await?;
+    let made = control.state().backups().job_of_request(id).cloned();
+    made.ok_or(BackupCallError::JobNotHeard.into())
+}
+
+pub(crate) fn absent(control: &Control) -> Vec<u32> {
+    control.absent().into_iter().map(|node| node.0).collect()
+}
+
+/// Asks for a backup, and waits for its cut: the backup has every write that was acknowledged
+/// before this call, and none that begins after it. The same `id` gives the same job.
+pub async fn back_up(
+    control: &Control,
+    id: Id,
+    source: &NamedSource,
+    to: &str,
+    begins_anew: bool,
+) -> Result<Job> {
+    let job = match job_of_request(control, id).await? {
+        Some(job) => job,
+        None => {
+            let repository = repository(control, to).await?.name;
+            let (volume, snapshot) = match source {
+                NamedSource::Volume(name) => (control.find_volume(name)?.id, None),
+                NamedSource::Snapshot(name) => control
+                    .find_snapshot(name)
+                    .map(|snapshot| (snapshot.volume, Some(snapshot.id.0.into())))?,
+            };
+            control.check_state_room()?;
+            if snapshot.is_none() {
+                control.before_snapshot(volume, CUT_MAX).await;
+            }
+            let work = Some(Work::Backup(BackupWork { snapshot, ..BackupWork::default() }));
+            let job = Job { id, repository, volume: Some(volume.0.into()), work, ..Job::default() };
+            ask(control, job, begins_anew).await?
+        }
+    };
+    match until_cut(control, &job).await {
+        true => Ok(job),
+        false => Err(BackupCallError::BackupSnapshotNotTakenYet { job: job.number }.into()),
+    }
+}
+
+async fn until_cut(control: &Control, job: &Job) -> bool {
+    let is_cut = |state: &ClusterState| {
+        let snapshot = job.snapshot().and_then(|id| state.snapshot(id));
+        snapshot
+            .is_none_or(|(_, snapshot)| snapshot.phase != ballast_cluster::SnapshotPhase::Cutting)
+    };
+    let volume = job.volume.unwrap_or_default().volume();
+    let is_cut_already = is_cut(&control.state());
+    is_cut_already || control.until_snapshots(volume, CUT_MAX, is_cut).await
+}
+
+/// Asks a worker which backups `named` names: `REPOSITORY/NAME@WHICH`, or a start of that. Returns
+/// the repository's name, too.
+pub async fn look_up(
+    control: &Control,
+    named: &str,
+    purpose: Purpose,
+    after: Option<Id>,
+) -> Result<(String, Listing)> {
+    let of_handle = named::spelled_out(control, named).await?;
+    let named = of_handle.as_deref().unwrap_or(named);
+    let (name, text) = named.split_once('/').unwrap_or((named, ""));
+    if text.is_empty() && purpose != Purpose::List {
+        return Err(BackupCallError::BackupNameIncomplete.into());
+    }
+    let Repository { name, id } = repository(control, name).await?;
+    let question = Question {
+        id: control.env.random_u64(),
+        repository: name.clone(),
+        repository_id: id,
+        text: text.to_owned(),
+        purpose: purpose.into(),
+        after,
+    };
+    match control.workers.ask(&control.env, question).await? {
+        Listing { problem, is_unknown: true, .. } => {
+            Err(BackupCallError::BackupNotFound(problem).into())
+        }
+        Listing { problem, .. } if !problem.is_empty() => {
+            Err(BackupCallError::StoreFailed(name, problem).into())
+        }
+        listing => Ok((name, listing)),
+    }
+}
+
+async fn one_series(
+    control: &Control,
+    named: &str,
+    purpose: Purpose,
+) -> Result<(String, ListedSeries)> {
+    let (repository, mut listing) = look_up(control, named, purpose, None).await?;
+    Ok((repository, listing.series.pop().ok_or(BackupCallError::WorkerCallInvalid)?))
+}
+
+/// A job for a series, which is also its volume's if that is here.
+fn job_for(
+    control: &Control,
+    id: Id,
+    (repository, series): (String, &ListedSeries),
+    work: Work,
+) -> Job {
+    let state = control.state();
+    let has_it = |volume: &&Volume| {
+        volume.own_series().any(|known| (&known.repository, known.id) == (&repository, series.id))
+    };
+    let volume = state.volumes().find(has_it).map(|volume| volume.id.0.into());
+    Job {
+        id,
+        repository,
+        series: series.id,
+        volume,
+        name: series.name.clone(),
+        work: Some(work),
+        ..Job::default()
+    }
+}
+
+/// Asks for backups to be deleted, or brought back. Those of another cluster need `force`.
+pub async fn edit(control: &Control, id: Id, named: &str, edit: Edit, force: bool) -> Result<Job> {
+    if let Some(job) = job_of_request(control, id).await? {
+        return Ok(job);
+    }
+    let purpose = match edit {
+        Edit::Undelete => Purpose::Undelete,
+        Edit::Delete => Purpose::Delete,
+        Edit::DeleteAtOnce => Purpose::DeleteAtOnce,
+    };
+    let (repository, series) = one_series(control, named, purpose).await?;
+    let is_own = series.cluster.map(Id::cluster) == Some(control.state().cluster());
+    if !is_own && !force && edit != Edit::Undelete {
+        return Err(BackupCallError::BackupsOfOtherCluster(series.name).into());
+    }
+    let backups = series.backups.iter().map(|backup| backup.id).collect();
+    let work = EditWork { backups, edit: edit.into(), snapshots: Vec::new() };
+    ask(control, job_for(control, id, (repository, &series), Work::Edit(work)), false).await
+}
+
+/// Asks for every byte of a series to be read.
+async fn verify(control: &Control, id: Id, named: &str) -> Result<Job> {
+    if let Some(job) = job_of_request(control, id).await? {
+        return Ok(job);
+    }
+    let (repository, series) = one_series(control, named, Purpose::Check).await?;
+    let work = Work::Check(CheckWork { is_whole: true, doubts: false });
+    ask(control, job_for(control, id, (repository, &series), work), false).await
+}
+
+/// The workers that have lately offered this node their help with a repository, and whether each
+/// may change it.
+pub fn workers_of(control: &Control, repository: &str) -> Vec<(String, bool)> {
+    control.workers.workers_of(control.env.now(), repository)
+}
+
+fn page((repository, id): (&str, Id), listing: Listing) -> api::ListBackupsResponse {
+    let one = |series: &ListedSeries, backup: &ListedBackup| api::Backup {
+        repository: repository.to_owned(),
+        name: series.name.clone(),
+        series: series.id.uuid().to_string(),
+        number: backup.id.number,
+        time_ms: backup.cut.time_ms,
+        size_bytes: backup.cut.size_bytes,
+        added_bytes: backup.added_bytes,
+        state: backup.state.clone(),
+        schedule: backup.schedule.clone(),
+        encrypted: backup.cut.is_encrypted,
+        claim: backup.cut.claim.clone(),
+        handle: backup.snapshot.map_or(String::new(), |snapshot| {
+            Handle { repository: id, series: series.id, snapshot }.to_string()
+        }),
+        is_final: backup.is_final,
+        cluster_id: series.cluster.map_or_default(|id| id.uuid().to_string()),
+    };
+    let warning = |series: &ListedSeries| {
+        format!("{}, so newer backups of {} may be lost", series.warning, series.name)
+    };
+    let all = listing.series.iter();
+    api::ListBackupsResponse {
+        backups: all
+            .clone()
+            .flat_map(|series| series.backups.iter().map(move |backup| one(series, backup)))
+            .collect(),
+        warnings: all.filter(|series| !series.warning.is_empty()).map(warning).collect(),
+        next_page_token: listing.next.map_or_default(|id| id.uuid().to_string()),
+    }
+}

@@ -1,0 +1,201 @@
+//! The cluster's rules for callers, and the secrets of leases. Refuses a change that would cut
+//! anybody off unasked.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ballast_api::{rpc, v1 as api};
+use ballast_cluster::health::SecurityV1;
+use ballast_cluster::security::{Revocation, RuleChange, Traffic};
+use ballast_cluster::{Coded, Command};
+use ballast_node::admin::security::Subsystem;
+use ballast_node::security::Caller;
+use ballast_secure::{AUDIT, Identity, Role};
+
+use crate::control::Control;
+use crate::error::{Result, invalid};
+use crate::report::StatusReport;
+use crate::server::{ADMINS, Audit, Context, HOSTS, Handler, Needs, READERS};
+use crate::status::keys::nvme_key_missing;
+use crate::status::security::{obstacles, report_of};
+
+#[derive(Debug, thiserror::Error, Coded)]
+#[code(FailedPrecondition)]
+pub enum SecurityCallError {
+    #[error("can't require TLS for {0} yet: {1}")]
+    NotReadyForTls(Traffic, String),
+    #[error(
+        "node/{0} is not revoked, because volumes or the cluster would stop without it: see \
+         `ballastctl node ok-to-stop {0}`, or give --force"
+    )]
+    NodeNeeded(String),
+    #[error(
+        "a lease's secrets are not sent in plain text: give --tls-dir, or ask as root on a node"
+    )]
+    SecretsNeedTls,
+    #[error("{}", nvme_key_missing("the asked node"))]
+    NvmeKeyMissing,
+}
+
+impl Handler for rpc::GetSecurity {
+    const ROLES: &[Role] = READERS;
+    const NEEDS: Needs = Needs::Joined;
+
+    async fn run(cx: &Context, _: Self::Request) -> Result<Self::Response> {
+        let caller = cx.origin.caller.to_string();
+        Ok(cx.study(|report| rules(&report, caller)).await)
+    }
+}
+
+fn rules(seen: &StatusReport, caller: String) -> api::GetSecurityResponse {
+    let node = |node: &ballast_cluster::Node| {
+        let SecurityV1 { certificate, requires, plain_hosts, plain, .. } =
+            report_of(seen, node.id).unwrap_or_default();
+        api::NodeSecurity {
+            node: node.name.clone(),
+            answers: seen.node_report(node.id).is_some(),
+            expires_at_ms: certificate.map(|certificate| certificate.expires.saturating_mul(1000)),
+            requires,
+            plain_hosts,
+            plain: plain.into_iter().map(|(traffic, usage)| (traffic, usage.connections)).collect(),
+        }
+    };
+    let revocation = |(identity, revocation): (&String, &Revocation)| api::Revocation {
+        identity: identity.clone(),
+        at_ms: revocation.at_ms,
+        readmitted_from_ms: revocation.readmitted_from.map(|second| second.saturating_mul(1000)),
+    };
+    let rules = seen.state.security();
+    api::GetSecurityResponse {
+        required: rules.required.iter().map(Traffic::to_string).collect(),
+        nodes: seen.state.nodes().map(node).collect(),
+        revocations: rules.revoked.iter().map(revocation).collect(),
+        caller,
+    }
+}
+
+impl Handler for rpc::RequireTls {
+    const ROLES: &[Role] = ADMINS;
+
+    fn audit(request: &Self::Request) -> Option<Audit> {
+        let action = match (request.required, request.force) {
+            (true, true) => "require TLS by force",
+            (true, false) => "require TLS",
+            (false, _) => "allow plain text",
+        };
+        Audit::event(action, request.traffic.parse::<Traffic>().ok()?.name())
+    }
+
+    async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
+        let traffic: Traffic = request.traffic.parse().map_err(invalid)?;
+        if request.required {
+            cx.check(Needs::Accepted)?;
+            cx.read_barrier().await?;
+            let found = cx.study(move |report| obstacles(&report, traffic, request.force)).await;
+            if !found.is_empty() {
+                return Err(SecurityCallError::NotReadyForTls(traffic, found.join("; ")).into());
+            }
+        }
+        cx.require_tls(traffic, request.required).await?;
+        Ok(api::RequireTlsResponse {})
+    }
+}
+
+impl Handler for rpc::Revoke {
+    const ROLES: &[Role] = ADMINS;
+
+    fn audit(request: &Self::Request) -> Option<Audit> {
+        let action = if request.force { "revoke by force" } else { "revoke" };
+        Audit::event(action, request.identity.parse::<Identity>().ok()?.to_string())
+    }
+
+    async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
+        let identity: Identity = request.identity.parse().map_err(invalid)?;
+        if identity.role() == Role::Node && !request.force {
+            cx.check(Needs::Accepted)?;
+            cx.read_barrier().await?;
+            let name = identity.name().to_owned();
+            let is_needed = move |report: StatusReport| {
+                let named = report.state.nodes().filter(|node| node.name == name);
+                let nodes = BTreeSet::from_iter(named.map(|node| node.id));
+                !nodes.is_empty() && !report.shortfalls(&nodes).is_empty()
+            };
+            if cx.study(is_needed).await {
+                return Err(SecurityCallError::NodeNeeded(identity.name().to_owned()).into());
+            }
+        }
+        cx.revoke(&identity).await?;
+        Ok(api::RevokeResponse {})
+    }
+}
+
+impl Handler for rpc::Readmit {
+    const ROLES: &[Role] = ADMINS;
+
+    fn audit(request: &Self::Request) -> Option<Audit> {
+        Audit::event("readmit", request.identity.parse::<Identity>().ok()?.to_string())
+    }
+
+    async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
+        let identity = request.identity.parse().map_err(invalid)?;
+        let was_revoked = cx.readmit(&identity, request.since_ms.map(|ms| ms / 1000)).await?;
+        cx.audit.set_changed(was_revoked);
+        Ok(api::ReadmitResponse { was_revoked })
+    }
+}
+
+impl Handler for rpc::RevealLeaseSecrets {
+    const ROLES: &[Role] = HOSTS;
+
+    async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
+        if !cx.config.security.takes_secrets() {
+            return Ok(Default::default());
+        }
+        if matches!(cx.origin.caller, Caller::Plain(_)) {
+            return Err(SecurityCallError::SecretsNeedTls.into());
+        }
+        cx.check_holds_lease(&request.volume, Some(request.epoch)).await?;
+        let subsystem = Subsystem::of_lease(&request.volume, request.epoch);
+        let subsystem =
+            subsystem.ok_or_else(|| invalid("give a volume's id and a lease's epoch"))?;
+        let secrets = cx.admin.lease_secrets(subsystem).ok_or(SecurityCallError::NvmeKeyMissing)?;
+        let caller = cx.origin.caller.to_string();
+        tracing::info!(target: AUDIT, caller, %subsystem, "a lease's secrets are revealed");
+        Ok(api::RevealLeaseSecretsResponse {
+            host_secret: secrets.host.text(),
+            controller_secret: secrets.controller.text(),
+        })
+    }
+}
+
+impl Control {
+    /// Requires TLS for some traffic, which closes its plain connections; or ends that.
+    pub async fn require_tls(&self, traffic: Traffic, on: bool) -> Result<()> {
+        let change = if on { RuleChange::Require(traffic) } else { RuleChange::Allow(traffic) };
+        self.decide(Command::Security(change)).await
+    }
+
+    /// Bars an identity, and closes its connections. Certificates count in seconds, so it returns only
+    /// once a new one can be told from those before.
+    pub async fn revoke(&self, identity: &Identity) -> Result<()> {
+        let revocation = Revocation { at_ms: self.env.wall_ms(), readmitted_from: None };
+        let revoke = RuleChange::Revoke { identity: identity.to_string(), revocation };
+        self.decide(Command::Security(revoke)).await?;
+        let left_ms = (revocation.next_second() * 1000).saturating_sub(self.env.wall_ms());
+        self.env.sleep(Duration::from_millis(left_ms.min(1000))).await;
+        Ok(())
+    }
+
+    /// Lets the certificates of a revoked identity count that were issued from the second `since` on,
+    /// by default those after the revocation. Returns whether it was revoked.
+    pub async fn readmit(&self, identity: &Identity, since: Option<u64>) -> Result<bool> {
+        self.read_barrier().await?;
+        let identity = identity.to_string();
+        let known = self.state().security().revoked.get(&identity).copied();
+        let Some(known) = known else { return Ok(false) };
+        let from = since.or(known.readmitted_from).unwrap_or(known.next_second());
+        let readmit = RuleChange::Readmit { identity, revoked_at_ms: known.at_ms, from };
+        self.decide(Command::Security(readmit)).await?;
+        Ok(true)
+    }
+}

@@ -1,0 +1,488 @@
+//! Groups of snapshots that are taken at one moment.
+//!
+//! A pending group has no name, so requests for one name never wait for each other: the first to be
+//! confirmed gets it, and the others return that group or, if they have an id, are refused.
+
+mod cut;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_api::{rpc, v1 as api};
+use ballast_block::VolumeId;
+use ballast_cluster::backups::{Id, Schedule, calendar};
+use ballast_cluster::snapshot_groups::{
+    self, Confirm, Delete, NoteProblem, SnapshotGroup, SnapshotGroupCommand, SnapshotGroupError,
+};
+use ballast_cluster::{
+    ClusterState, Code, Coded, Error, SnapshotPhase, check_snapshot_name, requests,
+};
+use ballast_env::clock::Instant;
+use ballast_node::controller::{self, Controller, Requeue};
+use ballast_secure::Role;
+use ballast_volume::hold::HOLD_MAX;
+use ballast_volume::limits::HOLD_MS_MAX;
+
+use self::cut::Attempt;
+use crate::control::{Control, READY_MAX, is_named, optional_request_id};
+use crate::error::{LookupError, RequestError, Result, invalid_page_token};
+use crate::report::ancestry::Clones;
+use crate::server::{Audit, CONTROLLERS, Context, Handler, Needs, READERS};
+use crate::snapshots::DELETE_MAX;
+
+/// Attempts to cut a group of snapshots. Each may keep its hosts waiting for a whole hold.
+const GROUP_ATTEMPTS_MAX: u32 = 5;
+
+/// The most members, with their clones and leases, before the last group of a page. Keeps a reply
+/// well under 4 MiB, the message limit of most clients.
+const PAGE_NAMES_MAX: usize = 2000;
+
+const ROUND: Duration = Duration::from_secs(1);
+
+/// Rounds, of a second each, after which no request waits for a group any more. Too few would fail
+/// a request, and do no other harm.
+const PENDING_ROUNDS: u32 = 60;
+
+/// The pause before a schedule tries again. Each failure may have kept hosts waiting.
+const AGAIN_AFTER: Duration = Duration::from_mins(1);
+
+/// No attempt has given snapshots of one moment. `volume` is the first that failed the last one.
+#[derive(Debug, thiserror::Error, Coded)]
+#[code(Aborted)]
+#[error(
+    "snapshot group {group:?} was not taken in {attempts} attempts, because volume {volume:?} \
+     changed its leader, or was not cut within the {HOLD_MS_MAX} ms for which hosts may wait: \
+     see `ballastctl status`, and ask again"
+)]
+pub struct WritesNotHeld {
+    pub group: String,
+    pub volume: String,
+    pub attempts: u32,
+}
+
+impl Handler for rpc::CreateSnapshotGroup {
+    const ROLES: &[Role] = CONTROLLERS;
+    const NEEDS: Needs = Needs::Joined;
+
+    fn audit(request: &Self::Request) -> Option<Audit> {
+        Audit::change(
+            "create snapshot group",
+            format!("{} of {}", request.name, request.volumes.join(", ")),
+        )
+    }
+
+    async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
+        let (id, ready_max) = (optional_request_id(&request.request_id)?, cx.patience(READY_MAX));
+        let Created { group, effort } =
+            create(cx, id, &request.name, &request.volumes, ready_max).await?;
+        cx.audit.set_changed(effort.is_some());
+        Ok(api::CreateSnapshotGroupResponse {
+            group: Some(shown(&cx.state(), &group)),
+            existed: effort.is_none(),
+        })
+    }
+}
+
+impl Handler for rpc::GetSnapshotGroup {
+    const ROLES: &[Role] = READERS;
+    const NEEDS: Needs = Needs::Joined;
+
+    async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
+        if request.fresh {
+            cx.read_barrier().await?;
+        }
+        let find = |state: &ClusterState| {
+            let group = state
+                .snapshot_groups()
+                .find(&request.group)
+                .ok_or_else(|| unknown(&request.group))?;
+            Ok(api::GetSnapshotGroupResponse { group: Some(shown(state, group)) })
+        };
+        cx.look_up(find).await
+    }
+}
+
+impl Handler for rpc::ListSnapshotGroups {
+    const ROLES: &[Role] = READERS;
+    const NEEDS: Needs = Needs::Joined;
+
+    async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
+        let api::ListSnapshotGroupsRequest { page_size, page_token, fresh } = request;
+        if !page_token.is_empty() && check_snapshot_name(&page_token).is_err() {
+            return Err(invalid_page_token(&page_token));
+        }
+        if fresh {
+            cx.read_barrier().await?;
+        }
+        Ok(page(&cx.state(), &page_token, page_size))
+    }
+}
+
+impl Handler for rpc::DeleteSnapshotGroup {
+    const ROLES: &[Role] = CONTROLLERS;
+    const NEEDS: Needs = Needs::Joined;
+
+    fn admin_only(request: &Self::Request) -> Option<&'static str> {
+        request.force.then_some("delete by force")
+    }
+
+    fn audit(request: &Self::Request) -> Option<Audit> {
+        Audit::change(
+            if request.force { "delete snapshot group by force" } else { "delete snapshot group" },
+            &request.group,
+        )
+    }
+
+    async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
+        let (group, state) = (delete(cx, &request.group, request.force).await?, cx.state());
+        let members = group.iter().flat_map(|group| &group.members);
+        let staying =
+            members.filter_map(|member| Some(state.snapshot(member.snapshot.snapshot())?.1));
+        cx.audit.set_changed(group.is_some());
+        Ok(api::DeleteSnapshotGroupResponse {
+            deleted: group.is_some(),
+            clones: Clones::of(&state, staying).all(),
+        })
+    }
+}
+
+fn shown(state: &ClusterState, group: &SnapshotGroup) -> api::SnapshotGroup {
+    let mut members = Vec::from_iter(group.snapshots(state));
+    members.sort_by_key(|(volume, _)| (&volume.name, volume.id));
+    let clones = Clones::of(state, members.iter().map(|(_, snapshot)| *snapshot));
+    let all = group.members.iter().map(|member| member.snapshot.snapshot());
+    let deleted = all.filter(|id| members.iter().all(|(_, snapshot)| snapshot.id != *id));
+    api::SnapshotGroup {
+        id: group.id.uuid().to_string(),
+        name: group.name.clone(),
+        created_at_ms: group.created_at_ms,
+        snapshots: members
+            .iter()
+            .map(|(volume, snapshot)| clones.snapshot(volume, snapshot))
+            .collect(),
+        deleted_snapshot_ids: deleted.map(|id| id.to_string()).collect(),
+    }
+}
+
+/// The groups after the one named `after`.
+fn page(state: &ClusterState, after: &str, size: u32) -> api::ListSnapshotGroupsResponse {
+    let mut rest = state.snapshot_groups().listed().skip_while(|group| *group.name <= *after);
+    let (mut groups, mut names) = (Vec::new(), 0);
+    while (size == 0 || groups.len() < size as usize)
+        && names < PAGE_NAMES_MAX
+        && let Some(group) = rest.next()
+    {
+        let more = group
+            .snapshots(state)
+            .map(|(_, snapshot)| snapshot.clones as usize + snapshot.leases.len());
+        names += group.members.len() + more.sum::<usize>();
+        groups.push(shown(state, group));
+    }
+    let next_page_token = rest.next().and(groups.last()).map(|group| group.name.clone());
+    api::ListSnapshotGroupsResponse { groups, next_page_token: next_page_token.unwrap_or_default() }
+}
+
+/// A group that was asked for.
+#[derive(Clone, Debug)]
+pub struct Created {
+    /// Its members are ready.
+    pub group: SnapshotGroup,
+    /// `None` if an earlier request has made it.
+    pub effort: Option<Effort>,
+}
+
+/// What it took to cut a group.
+#[derive(Clone, Copy, Debug)]
+pub struct Effort {
+    /// How often its volumes were asked to hold.
+    pub attempts: u32,
+    /// The longest that one of them held, the last time.
+    pub held: Duration,
+}
+
+/// Cuts volumes, given by name or id, at one moment, and waits until their snapshots are ready. The
+/// same name and volumes give the same group, also once volumes or members are deleted, unless
+/// another `request` has made it. No attempt begins after `ready_max`.
+pub async fn create(
+    control: &Control,
+    request: Option<Id>,
+    name: &str,
+    volumes: &[String],
+    ready_max: Duration,
+) -> Result<Created> {
+    let end = control.env.now().after(ready_max);
+    check_snapshot_name(name)?;
+    snapshot_groups::check_count(volumes.len())?;
+    // An old copy may still have a group that is deleted. This also wakes the cluster group.
+    control.read_barrier().await?;
+    let find = |asked: &String| volume_to_cut(&control.state(), asked, name);
+    let volumes = volumes.iter().map(find).collect::<Result<Vec<_>, _>>()?;
+    let request = requests::storable(&control.state(), request);
+    loop {
+        if let Some(group) = control.state().snapshot_groups().by_name(name) {
+            if !group.is_of(&volumes) {
+                return Err(SnapshotGroupError::SnapshotGroupNameTaken(name.into()).into());
+            }
+            requests::check_repeat("snapshot group", name, group.request, request)?;
+            return Ok(Created { group: group.clone(), effort: None });
+        }
+        match take(control, Wanted { name, volumes: &volumes, schedule: None, end, request }).await
+        {
+            Err(error) if error.code == Code::AlreadyExists => {
+                control.read_barrier().await?;
+            }
+            taken => {
+                let (id, effort) = taken?;
+                let group = control.state().snapshot_groups().get(id).cloned();
+                return Ok(Created {
+                    group: group.ok_or_else(|| unknown(name))?,
+                    effort: Some(effort),
+                });
+            }
+        }
+    }
+}
+
+/// Takes the group that a schedule owes, or notes why it can't. Returns whether it has.
+async fn take_owed(control: &Control, schedule: &Schedule) -> bool {
+    let (name, volumes) = {
+        let state = control.state();
+        let plain = format!("{}-{}", schedule.name, calendar::stamp(control.env.wall_ms()));
+        let numbered = (2_u64..).map(|number| format!("{plain}-{number}"));
+        let mut names = [plain.clone()].into_iter().chain(numbered);
+        let name = names.find(|candidate| state.snapshot_groups().by_name(candidate).is_none());
+        let volumes =
+            state.volumes().filter(|volume| schedule.is_for(volume)).map(|volume| volume.id);
+        (name.expect("the names never end"), Vec::from_iter(volumes))
+    };
+    let end = control.env.now().after(READY_MAX);
+    let wanted =
+        Wanted { name: &name, volumes: &volumes, schedule: Some(schedule), end, request: None };
+    let Err(error) = take(control, wanted).await else { return true };
+    let note = NoteProblem { schedule: schedule.seen(), problem: error.to_string() };
+    // The next attempt says it again.
+    let _ = control.decide(SnapshotGroupCommand::NoteProblem(note).into()).await;
+    false
+}
+
+/// A group that is to be taken.
+#[derive(Clone, Copy)]
+struct Wanted<'a> {
+    name: &'a str,
+    volumes: &'a [VolumeId],
+    /// The schedule that owes it.
+    schedule: Option<&'a Schedule>,
+    /// No attempt begins later.
+    end: Instant,
+    request: Option<Id>,
+}
+
+async fn take(control: &Control, wanted: Wanted<'_>) -> Result<(Id, Effort)> {
+    let (name, mut attempts) = (wanted.name, 0);
+    loop {
+        attempts += 1;
+        let id = control.new_id();
+        let outcome = cut_and_confirm(control, id, wanted).await;
+        if control.state().snapshot_groups().pending().any(|group| group.id == id) {
+            // If this fails, the cluster group's leader does it later.
+            let _ = control.decide(SnapshotGroupCommand::Abandon(id).into()).await;
+        }
+        let volume = match outcome? {
+            Attempt::Cut { held, .. } => {
+                let held_micros = held.as_micros();
+                tracing::info!(name, attempts, held_micros, "cut a group of snapshots");
+                return Ok((id, Effort { attempts, held }));
+            }
+            Attempt::Missed(volume) => volume,
+        };
+        tracing::warn!(name, attempts, volume, "a volume did not hold its writes until its cut");
+        if attempts >= GROUP_ATTEMPTS_MAX || control.env.now() >= wanted.end {
+            return Err(WritesNotHeld { group: name.to_owned(), volume, attempts }.into());
+        }
+        // Hosts get at least as much time as they may have lost.
+        control.env.sleep(HOLD_MAX * attempts).await;
+    }
+}
+
+async fn cut_and_confirm(control: &Control, id: Id, wanted: Wanted<'_>) -> Result<Attempt> {
+    let Wanted { name, volumes, schedule, end, request } = wanted;
+    let attempt = cut::attempt(control, id, wanted).await?;
+    if let Attempt::Cut { cuts, .. } = &attempt {
+        let (is_owed, schedule) = (schedule.is_some(), schedule.map(Schedule::seen));
+        let confirm = Confirm { id, name: name.to_owned(), cuts: cuts.clone(), schedule, request };
+        match control.decide(SnapshotGroupCommand::Confirm(confirm).into()).await {
+            // Another backup was cut in between, so these must be cut again.
+            Err(error) if is_owed && error.code == Code::Aborted => {
+                let state = control.state();
+                let name = state.volume(volumes[0]).map(|volume| volume.name.clone());
+                return Ok(Attempt::Missed(name.unwrap_or_default()));
+            }
+            confirmed => confirmed?,
+        }
+        // The reply may be ahead of this node's state.
+        let is_heard =
+            |state: &ClusterState| state.snapshot_groups().pending().all(|group| group.id != id);
+        if !control.until(end.since(control.env.now()), is_heard).await {
+            return Err(RequestError::NotHeard(volumes[0].to_string()).into());
+        }
+    }
+    Ok(attempt)
+}
+
+/// The volume that a request for the group `name` means. A deleted one counts only if that group
+/// has it.
+fn volume_to_cut(state: &ClusterState, asked: &str, name: &str) -> Result<VolumeId> {
+    let members =
+        state.snapshot_groups().by_name(name).into_iter().flat_map(|group| &group.members);
+    let is_meant = |id: &VolumeId| match state.volume(*id) {
+        Some(volume) => is_named(asked, &volume.name, id),
+        None => asked.eq_ignore_ascii_case(&id.to_string()),
+    };
+    let found = state.find_volume(asked).map(|volume| volume.id);
+    let found = found.or_else(|| members.map(|member| member.volume.volume()).find(is_meant));
+    found.ok_or_else(|| Error::from(LookupError::VolumeNotFound(asked.to_owned())))
+}
+
+fn unknown(name_or_id: &str) -> Error {
+    SnapshotGroupError::UnknownSnapshotGroup(name_or_id.to_owned()).into()
+}
+
+/// Deletes all members of a group, and returns it if it existed. `force` ends their readers'
+/// leases.
+pub async fn delete(
+    control: &Control,
+    name_or_id: &str,
+    force: bool,
+) -> Result<Option<SnapshotGroup>> {
+    // In an old copy the name may be that of an earlier group.
+    control.read_barrier().await?;
+    let Some(group) = control.state().snapshot_groups().find(name_or_id).cloned() else {
+        return Ok(None);
+    };
+    control.decide(SnapshotGroupCommand::Delete(Delete { id: group.id, force }).into()).await?;
+    // Until then they count against their volumes' limits.
+    let is_over = |state: &ClusterState| {
+        let mut left =
+            group.members.iter().filter_map(|member| state.snapshot(member.snapshot.snapshot()));
+        left.all(|(_, snapshot)| {
+            snapshot.group.is_none() && snapshot.phase != SnapshotPhase::Deleting
+        })
+    };
+    control.until(DELETE_MAX, is_over).await;
+    Ok(Some(group))
+}
+
+/// Takes the groups that schedules owe, on the cluster group's leader. A key is the name and the
+/// revision of a schedule, so one that waits for a leader delays no other.
+pub(crate) struct OwedGroups(pub(crate) Rc<Control>);
+
+impl Controller for OwedGroups {
+    type Key = (String, u64);
+    type Memory = ();
+    const SCHEDULE: controller::Schedule =
+        controller::Schedule::poll(ROUND).backoff(AGAIN_AFTER, AGAIN_AFTER);
+
+    fn all(&self, state: &ClusterState) -> Vec<Self::Key> {
+        let owing = state.backups().schedules().values().filter(|schedule| schedule.owes_group());
+        owing
+            .filter(|_| self.0.leads_cluster())
+            .map(|schedule| (schedule.name.clone(), schedule.revision))
+            .collect()
+    }
+
+    async fn reconcile(&self, (name, revision): Self::Key, (): &mut ()) -> Requeue {
+        let control = &*self.0;
+        let is_owed = |schedule: &Schedule| {
+            schedule.revision == revision && schedule.owes_group() && control.leads_cluster()
+        };
+        let schedule = control.state().backups().schedules().get(&name).cloned().filter(is_owed);
+        match schedule {
+            Some(schedule) if !take_owed(control, &schedule).await => Requeue::Retry,
+            _ => Requeue::Done,
+        }
+    }
+}
+
+/// Deletes the groups that stay pending, because the node that began them has stopped or lost its
+/// way to the cluster group.
+pub(crate) struct PendingGroups(pub(crate) Rc<Control>);
+
+impl Controller for PendingGroups {
+    type Key = Id;
+    /// In how many rounds this node has seen the group.
+    type Memory = u32;
+    const SCHEDULE: controller::Schedule = controller::Schedule::poll(ROUND);
+
+    fn all(&self, state: &ClusterState) -> Vec<Id> {
+        state.snapshot_groups().pending().map(|group| group.id).collect()
+    }
+
+    async fn reconcile(&self, id: Id, rounds: &mut u32) -> Requeue {
+        if self.0.state().snapshot_groups().pending().all(|group| group.id != id) {
+            return Requeue::Done;
+        }
+        *rounds = rounds.saturating_add(1);
+        if *rounds > PENDING_ROUNDS && self.0.leads_cluster() {
+            // The next round tries again.
+            let _ = self.0.decide(SnapshotGroupCommand::Abandon(id).into()).await;
+        }
+        Requeue::After(ROUND)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_block::Sequence;
+    use ballast_cluster::snapshot_groups::{Begin, Confirm, ConfirmedCut, SnapshotGroupCommand};
+    use ballast_cluster::{Command, CutReport, SnapshotsApplied};
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::fixtures::with_snapshots;
+
+    /// Adds the group `g-NUMBER` of all volumes.
+    fn add_group(state: &mut ClusterState, number: u128) {
+        let (id, mut cuts) = (Uuid::from_u128(number).into(), Vec::new());
+        let volumes = state.volumes().map(|volume| volume.id.0.into()).collect();
+        state.apply(SnapshotGroupCommand::Begin(Begin { id, volumes, ..Begin::default() }).into());
+        for member in state.snapshot_groups().get(id).unwrap().members.clone() {
+            let volume = state.volume(member.volume.volume()).unwrap();
+            let cut = CutReport {
+                snapshot: member.snapshot.snapshot(),
+                sequence: Sequence(0),
+                size_bytes: volume.size_bytes,
+                content: Default::default(),
+                data_bytes: 0,
+                at_ms: None,
+            };
+            state.apply(Command::Snapshot(SnapshotCommand::Applied(SnapshotsApplied {
+                volume: volume.id,
+                revision: volume.snapshot_revision,
+                cuts: vec![cut],
+                absent: Vec::new(),
+                ended: false,
+                at_ms: 0,
+                rewrites: None,
+            })));
+            cuts.push(ConfirmedCut { snapshot: member.snapshot, sequence: 0, at_ms: 0 });
+        }
+        let confirm = Confirm { id, name: format!("g-{number:02}"), cuts, ..Confirm::default() };
+        state.apply(SnapshotGroupCommand::Confirm(confirm).into());
+    }
+
+    #[test]
+    fn pages_go_by_name_and_are_bounded_by_their_members() {
+        let mut state = with_snapshots(32, 0);
+        (0..70).rev().for_each(|number| add_group(&mut state, number));
+        for (after, size, first, count, token) in [
+            ("", 2, "g-00", 2, "g-01"),
+            ("g-01-gone", 0, "g-02", 63, "g-64"),
+            ("g-64", 5, "g-65", 5, ""),
+        ] {
+            let api::ListSnapshotGroupsResponse { groups, next_page_token } =
+                page(&state, after, size);
+            assert_eq!((&*groups[0].name, groups.len(), &*next_page_token), (first, count, token));
+            assert!(groups[0].snapshots.is_sorted_by_key(|snapshot| &snapshot.volume));
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! What is wrong with backups and schedules. All of it is in the cluster's state, so it needs no
+//! worker.
+
+use std::collections::BTreeSet;
+
+use ballast_api::v1 as api;
+use ballast_block::show::show_seconds;
+use ballast_cluster::backups::schedules::{self, Overdue};
+use ballast_cluster::backups::standby::{self, Behind};
+use ballast_cluster::backups::{self, BackupError, Job, Series, orphans};
+use ballast_cluster::{ClusterState, Volume};
+
+use super::reason;
+use crate::report::StatusReport;
+
+/// An idle worker takes a job within milliseconds.
+const UNTAKEN_MS_MAX: u64 = 30_000;
+
+fn degraded(code: &str, object: &str, message: String) -> api::HealthReason {
+    reason(api::ClusterHealth::Degraded, code, object, message)
+}
+
+pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let (state, now_ms) = (&seen.state, seen.wall_ms());
+    reasons.extend(
+        schedules::overdue(state, now_ms).into_iter().map(|late| overdue(state, late, now_ms)),
+    );
+    for volume in state.volumes().filter(|volume| volume.is_live()) {
+        volume.series().iter().for_each(|series| of_series(volume, series, reasons));
+    }
+    reasons.extend(
+        orphans::of_no_live_volume(state).filter_map(|orphan| of_left_series(orphan.1, orphan.2)),
+    );
+    reasons.extend(standby::behind(state, now_ms).into_iter().map(behind));
+    reasons.extend(standby::takeovers(state).map(takeover));
+    for node in state.nodes() {
+        let missing = seen.node_report(node.id).map_or_default(|report| &report.zones_missing[..]);
+        for it in
+            state.backups().schedules().values().filter(|schedule| missing.contains(&schedule.zone))
+        {
+            let message = format!(
+                "schedule {} does not run while node {} leads the cluster, because that node lacks \
+                 the time zone {}: install or update its package tzdata, and restart it",
+                it.name, node.name, it.zone
+            );
+            reasons.push(degraded("schedule-failing", &it.name, message));
+        }
+    }
+    for schedule in
+        state.backups().schedules().values().filter(|schedule| !schedule.problem.is_empty())
+    {
+        let (name, problem) = (&schedule.name, &schedule.problem);
+        let what =
+            schedule.together.as_ref().map_or("left a volume out", |_| "made no whole group");
+        let message = format!("the last run of schedule {name} has {what}: {problem}");
+        reasons.push(degraded("schedule-failing", name, message));
+    }
+}
+
+fn overdue(
+    state: &ClusterState,
+    Overdue { volume, schedule, good_ms }: Overdue<'_>,
+    now_ms: u64,
+) -> api::HealthReason {
+    let repository = schedule.repository.as_deref().unwrap_or_default();
+    let is_its =
+        |job: &&Job| job.repository == repository && job.volume == Some(volume.id.0.into());
+    let series = volume.series().iter().find(|series| series.repository == repository);
+    let why = match (state.backups().open().find(is_its), series.map(|series| &series.problem)) {
+        (Some(Job { number, problem, .. }), _) if !problem.is_empty() => {
+            format!("job {number} waits: {problem}")
+        }
+        (Some(Job { number, holder: None, .. }), _) => {
+            format!("job {number} waits for a worker: see `ballastctl backup repositories`")
+        }
+        (Some(Job { number, .. }), _) => format!("see `ballastctl job show {number}`"),
+        (None, Some(problem)) if !problem.is_empty() => {
+            format!("the last attempt ended so: {problem}")
+        }
+        (None, _) => format!("`ballastctl schedule run {}` makes one now", schedule.name),
+    };
+    let last = good_ms.map_or("no good backup".to_owned(), |good_ms| {
+        format!(
+            "no good backup of the last {}",
+            show_seconds(now_ms.saturating_sub(good_ms) / 1000)
+        )
+    });
+    let message = format!(
+        "volume {} has {last} in {repository}, although schedule {} was due; {why}",
+        volume.name, schedule.name
+    );
+    degraded("backup-overdue", &volume.name, message)
+}
+
+fn behind((volume, why): (&Volume, Behind<'_>)) -> api::HealthReason {
+    let name = &volume.name;
+    let message = match why {
+        Behind::InDoubt => BackupError::StandbyInDoubt(name.clone()).to_string(),
+        Behind::Stuck(problem) => format!("the standby {name} does not follow: {problem}"),
+        Behind::Old(seconds) => format!(
+            "the standby {name} has no data of the last {}: see `ballastctl job list`, and whether \
+             the other site still makes backups",
+            show_seconds(seconds)
+        ),
+    };
+    degraded("standby-behind", name, message)
+}
+
+fn takeover((volume, series): (&Volume, &Series)) -> api::HealthReason {
+    let why = match series.problem.as_str() {
+        "" => "see `ballastctl job list`".to_owned(),
+        problem => format!("it is tried each minute, and has ended so: {problem}"),
+    };
+    let message = format!(
+        "volume {} was promoted by force, and the other site can't know that before its first backup \
+         to {}; {why}",
+        volume.name, series.repository
+    );
+    degraded("takeover-waits", &volume.name, message)
+}
+
+/// It goes by the series' id, because the name may be another volume's by now.
+fn of_left_series(name: &str, series: &Series) -> Option<api::HealthReason> {
+    let (count, repository, id) = (series.found.damaged, &series.repository, series.id.uuid());
+    (count > 0).then(|| {
+        let message = format!(
+            "backups of an earlier series of volume {name} may not be whole ({count}): `ballastctl \
+             backup list {repository}/{id}` shows which. Restore what you need, then delete those"
+        );
+        degraded("backup-damaged", &id.to_string(), message)
+    })
+}
+
+fn of_series(volume: &Volume, series: &Series, reasons: &mut Vec<api::HealthReason>) {
+    let (name, repository) = (&volume.name, &series.repository);
+    if series.is_taken_over {
+        let message =
+            format!("volume {name} is no longer backed up to {repository}: {}", series.problem);
+        reasons.push(degraded("series-taken-over", name, message));
+    }
+    if let count @ 1.. = series.found.damaged {
+        let message = format!(
+            "backups of volume {name} in {repository} may not be whole ({count}): `ballastctl backup \
+             list {repository}/{name}` shows which. Make a new one, then delete those"
+        );
+        reasons.push(degraded("backup-damaged", name, message));
+    }
+    if let Some(test) = series.test.as_ref().filter(|test| !test.problem.is_empty()) {
+        let message = format!(
+            "the restore test of volume {name} from {repository} has failed, and is repeated after \
+             the schedule's next backup: {}",
+            test.problem
+        );
+        reasons.push(degraded("restore-test-failed", name, message));
+    }
+}
+
+/// Jobs that do not go on, and schedules that volumes name and the cluster lacks.
+pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
+    let (state, ok) = (&seen.state, api::ClusterHealth::Ok);
+    let served =
+        state.backups().open().filter(|job| job.holder.is_some() || !job.problem.is_empty());
+    let served = BTreeSet::from_iter(served.map(|job| &job.repository));
+    let waiting = backups::due(state).filter_map(|job| {
+        let is_old = seen.wall_ms().saturating_sub(job.asked_ms) > UNTAKEN_MS_MAX;
+        let problem = match job.problem.as_str() {
+            "" if is_old && !served.contains(&job.repository) => {
+                "no worker has taken it: start `ballast-backup run`"
+            }
+            "" => return None,
+            problem => problem,
+        };
+        Some(reason(
+            ok,
+            "job-waits",
+            &job.name,
+            format!("job {} for {} waits: {problem}", job.number, job.name),
+        ))
+    });
+    let named = state.volumes().filter(|volume| volume.is_live());
+    let named = named
+        .flat_map(|volume| volume.profile.schedules.iter().map(move |schedule| (volume, schedule)));
+    let lacking = named.filter(|(_, schedule)| !state.backups().schedules().contains_key(*schedule)).map(|(volume, name)| {
+        let message = format!(
+            "volume {} names the schedule {name}, which does not exist: make it with `ballastctl \
+             schedule create {name}`, or drop the name with `schedule delete {name}`",
+            volume.name
+        );
+        reason(ok, "schedule-missing", &volume.name, message)
+    });
+    waiting.chain(lacking).collect()
+}

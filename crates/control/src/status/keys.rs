@@ -1,0 +1,223 @@
+//! Which wrapping keys the nodes have and the replicas need, and what is wrong with that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ballast_api::v1 as api;
+use ballast_block::show::show_size;
+use ballast_block::{GroupId, KeyId, NodeId};
+use ballast_cluster::health::RewriteReportV1;
+use ballast_cluster::keys::KeyV1;
+use ballast_cluster::{Replica, ReplicaState, Volume, VolumePhase};
+
+use super::reason;
+use crate::report::{StatusReport, count, plain_data};
+use ballast_cluster::volumes::handle;
+
+/// Volumes that are named as examples.
+const EXAMPLES: usize = 3;
+
+/// The replicas of volumes that stay, unless they are lost.
+fn replicas(seen: &StatusReport) -> impl Iterator<Item = (&Volume, &Replica)> {
+    let volumes = seen.state.volumes().filter(|volume| volume.phase != VolumePhase::Deleting);
+    volumes.flat_map(|volume| {
+        let members = seen.with_joining(volume);
+        members
+            .filter(|replica| replica.state != ReplicaState::Lost)
+            .map(move |replica| (volume, replica))
+    })
+}
+
+/// The volumes that have a replica whose data keys an older version of `key` wraps, by group.
+pub fn wrapped_before<'a>(seen: &'a StatusReport, key: &KeyId) -> Vec<&'a Volume> {
+    let is_old = |replica: &Replica| {
+        let used = seen.report(replica).and_then(|report| Some(report.key.as_ref()?.key.id()));
+        used.is_some_and(|used| used.name == key.name && used.version < key.version)
+    };
+    let old = replicas(seen).filter(|(_, replica)| is_old(replica));
+    BTreeMap::from_iter(old.map(|(volume, _)| (volume.part.group_id, volume)))
+        .into_values()
+        .collect()
+}
+
+/// Whether only its replicas know that a volume is encrypted, as after a recovery.
+fn is_forgotten(seen: &StatusReport, volume: &Volume) -> bool {
+    let has_key = |replica| seen.report(replica).is_some_and(|report| report.key.is_some());
+    volume.encryption.is_none() && seen.with_joining(volume).any(has_key)
+}
+
+/// The answer to `ListKeys`.
+pub fn list(seen: &StatusReport) -> api::ListKeysResponse {
+    let nodes =
+        seen.state.nodes().filter_map(|node| Some((&node.name, seen.node_report(node.id)?)));
+    let held: Vec<(&String, Vec<KeyId>)> =
+        nodes.map(|(name, report)| (name, report.keys.iter().map(KeyV1::id).collect())).collect();
+    let in_use = seen.state.keys().values().map(|key| &key.id);
+    let known = held.iter().flat_map(|(_, keys)| keys).chain(in_use);
+    let mut needs: BTreeMap<KeyId, BTreeSet<String>> =
+        known.map(|key| (key.clone(), BTreeSet::new())).collect();
+    let mut unheard = Vec::new();
+    for (volume, replica) in replicas(seen) {
+        let said = seen.report(replica).and_then(|report| report.key.as_ref());
+        if let Some(said) = said {
+            needs.entry(said.key.id()).or_default().insert(handle(volume));
+        }
+        // A key that is asked for may yet be wrapped with any version.
+        let asked = volume.encryption.as_ref().map(|encryption| encryption.asked);
+        let asked = asked.or_else(|| is_forgotten(seen, volume).then_some(0));
+        if asked.is_some_and(|asked| said.is_none_or(|said| said.asked < asked)) {
+            unheard.push(seen.name_of(replica.node).to_owned());
+        }
+    }
+    let reports = seen.state.nodes().flat_map(|node| seen.reports_of(node.id));
+    for kept in reports.flat_map(|report| &report.kept_keys) {
+        let volume = seen.state.volume_of_group(GroupId(kept.group_id));
+        let name = volume.map_or_else(|| "the deleted source of a clone".to_owned(), handle);
+        needs.entry(kept.key.id()).or_default().insert(name);
+    }
+    let key = |id: &KeyId| {
+        let is_same = |other: &KeyId| other.fingerprint == id.fingerprint;
+        let lacking = held.iter().filter(|(_, keys)| !keys.iter().any(is_same));
+        // A file may hold a needed key under another name.
+        let all = needs.iter().filter(|(other, _)| is_same(other)).flat_map(|(_, volumes)| volumes);
+        let volumes = BTreeSet::from_iter(all);
+        let used = seen.state.keys().values().find(|key| is_same(&key.id));
+        api::Key {
+            name: id.name.clone(),
+            version: id.version,
+            fingerprint: id.fingerprint,
+            in_use: used.is_some(),
+            saved: used.is_some_and(|key| key.is_saved),
+            missing_on: lacking.map(|(name, _)| (*name).clone()).collect(),
+            volumes: count(volumes.len()),
+            some_volumes: volumes.into_iter().take(EXAMPLES).cloned().collect(),
+        }
+    };
+    api::ListKeysResponse {
+        keys: needs.keys().map(key).collect(),
+        unheard_replicas: count(unheard.len()),
+        unheard_nodes: BTreeSet::from_iter(unheard).into_iter().collect(),
+        problems: problems(seen).map(|(node, problem)| format!("{node}: {problem}")).collect(),
+    }
+}
+
+fn problems(seen: &StatusReport) -> impl Iterator<Item = (&String, &String)> {
+    let nodes =
+        seen.state.nodes().filter_map(|node| Some((&node.name, seen.node_report(node.id)?)));
+    nodes.flat_map(|(name, report)| report.key_problems.iter().map(move |problem| (name, problem)))
+}
+
+/// Adds a reason for each missing key, and for each rekey.
+pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let mut missing: BTreeMap<KeyId, (BTreeSet<NodeId>, BTreeSet<String>)> = BTreeMap::new();
+    for (volume, replica) in replicas(seen) {
+        let said = seen.report(replica).and_then(|report| report.key.as_ref());
+        if let Some(said) = said.filter(|said| said.is_missing) {
+            let (nodes, volumes) = missing.entry(said.key.id()).or_default();
+            nodes.insert(replica.node);
+            volumes.insert(handle(volume));
+        }
+    }
+    for (key, (nodes, volumes)) in missing {
+        let nodes = Vec::from_iter(nodes.into_iter().map(|node| seen.name_of(node))).join(", ");
+        let more = if volumes.len() > EXAMPLES { ", ..." } else { "" };
+        let some = Vec::from_iter(volumes.into_iter().take(EXAMPLES)).join(", ");
+        let message = format!(
+            "the key {key} with the fingerprint {:016x} is missing on {nodes}, where replicas need \
+             it to serve ({some}{more}): put its file into keys.dir there. No data is harmed",
+            key.fingerprint
+        );
+        reasons.push(reason(
+            api::ClusterHealth::Degraded,
+            "key-missing",
+            &key.to_string(),
+            message,
+        ));
+    }
+    let ready = seen
+        .state
+        .volumes()
+        .filter(|volume| !volume.headless && volume.phase == VolumePhase::Ready);
+    reasons.extend(ready.filter_map(|volume| rekey(seen, volume)));
+}
+
+fn rekey(seen: &StatusReport, volume: &Volume) -> Option<api::HealthReason> {
+    seen.encryption(volume)?.rekeying.filter(|&is_rekeying| is_rekeying)?;
+    let progress = seen.leader(volume.part.group_id).and_then(|(_, leader)| leader.rewrite);
+    let (ok, degraded) = (api::ClusterHealth::Ok, api::ClusterHealth::Degraded);
+    let (severity, code, state) = match progress.filter(|_| volume.rewrites.open().is_none()) {
+        None if volume.rewrites.open().is_some() => {
+            (ok, "rekeying", "it waits for its rollback or flatten".to_owned())
+        }
+        None => (ok, "rekeying", "it waits for a leader that has the key".to_owned()),
+        Some(RewriteReportV1 { damaged_offset: Some(offset), .. }) => {
+            let state = format!(
+                "no replica that answers can read the block at byte {offset}; start the volume's \
+                 other nodes, or write that block anew"
+            );
+            (degraded, "rewrite-damaged", state)
+        }
+        Some(RewriteReportV1 { waits_for_space: true, .. }) => {
+            let state = "a pool is full; it goes on when snapshots or volumes there are deleted";
+            (degraded, "rewrite-waits", state.to_owned())
+        }
+        Some(RewriteReportV1 { percent, written_bytes, .. }) => {
+            (ok, "rekeying", format!("{percent}%, {} written", show_size(written_bytes)))
+        }
+    };
+    let name = &volume.name;
+    Some(reason(severity, code, name, format!("volume {name} gets a new data key: {state}")))
+}
+
+/// The notes of a status.
+pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
+    let note = |code, object: &str, message| reason(api::ClusterHealth::Ok, code, object, message);
+    let used = seen.state.volumes().filter_map(|volume| Some(&volume.encryption.as_ref()?.key));
+    let used = BTreeSet::from_iter(used).into_iter().filter_map(|name| seen.state.keys().get(name));
+    let unsaved = used.filter(|key| !key.is_saved).map(|key| {
+        let message = format!(
+            "without the key {} its volumes are lost: keep a copy of its file away from the nodes, \
+             then run `ballastctl key confirm COPY`",
+            key.id
+        );
+        note("key-not-saved", &key.id.to_string(), message)
+    });
+    let unusable = problems(seen)
+        .map(|(node, problem)| note("key-unusable", node, format!("node {node}: {problem}")));
+    let forgotten =
+        seen.state.volumes().filter(|volume| volume.is_live() && is_forgotten(seen, volume));
+    let forgotten = forgotten.map(|Volume { name, .. }| {
+        let message = format!(
+            "a recovery has lost the record that volume {name} is encrypted, and its leader \
+             restores that only from feature level 7 on. Until then new clones of it would be \
+             plain: raise the level, or run `ballastctl volume rekey {name}`"
+        );
+        note("rekey-forgotten", name, message)
+    });
+    unsaved.chain(unusable).chain(forgotten).chain(plain_data_notes(seen)).collect()
+}
+
+/// One note for each pool that has plain data of encrypted volumes, and each reason.
+fn plain_data_notes(seen: &StatusReport) -> impl Iterator<Item = api::HealthReason> {
+    let encrypted =
+        seen.state.volumes().filter(|volume| volume.encryption.is_some()).map(|volume| volume.id);
+    let mut pools: BTreeMap<_, (u64, Vec<String>)> = BTreeMap::new();
+    for id in BTreeSet::from_iter(encrypted.chain(seen.state.erasures().volumes())) {
+        for it in plain_data::of(seen, id).into_iter().flat_map(|plain| plain.pools) {
+            let entry = pools.entry((it.node_name, it.pool_id, it.waits_for));
+            let (_, volumes) = entry.or_insert((it.left_bytes, Vec::new()));
+            volumes.push(seen.state.volume(id).map_or_else(|| id.to_string(), handle));
+        }
+    }
+    pools.into_iter().map(|((node, pool, waits_for), (left_bytes, volumes))| {
+        let more = if volumes.len() > EXAMPLES { ", ..." } else { "" };
+        let some = volumes[..volumes.len().min(EXAMPLES)].join(", ");
+        let state = match waits_for.is_empty() {
+            true => format!("it is being erased, with {} left", show_size(left_bytes)),
+            false => format!("it is not erased yet, because {waits_for}"),
+        };
+        let message = format!(
+            "pool {pool} of {node} has plain data from before the rekey of {some}{more}: {state}"
+        );
+        reason(api::ClusterHealth::Ok, "plain-data-remains", &pool, message)
+    })
+}

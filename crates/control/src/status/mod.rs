@@ -1,0 +1,327 @@
+//! The cluster's health and the reasons for it. `docs/guide/trouble.md` has a remedy for each code.
+
+mod backups;
+pub mod conditions;
+mod disks;
+mod doubts;
+pub mod keys;
+mod moves;
+mod nodes;
+mod notes;
+mod onsets;
+mod pools;
+mod progress;
+pub mod security;
+mod snapshots;
+mod standstills;
+mod volumes;
+
+use ballast_api::v1 as api;
+use ballast_block::{GroupId, ShardId};
+use ballast_cluster::health::Provisioning;
+use ballast_cluster::pools::PoolCommand;
+use ballast_cluster::{PoolState, ReplicaState};
+use ballast_node::config::Contact;
+
+use super::ancestry::listed;
+use super::status_report::{StatusReport, count};
+
+pub use nodes::removal_waits_for;
+use onsets::Onsets;
+pub use pools::NEARLY_FULL_PERCENT;
+use standstills::Standstills;
+pub use volumes::all_maps_are_damaged;
+
+/// What this process remembers from one status to the next.
+#[derive(Default)]
+pub struct Watcher {
+    onsets: Onsets,
+    standstills: Standstills,
+    progress: progress::Progress,
+}
+
+impl Watcher {
+    /// The answer to `GetStatus`, with the time at which each reason first appeared.
+    pub fn status(&self, status_report: &mut StatusReport) -> api::GetStatusResponse {
+        status_report.standing_still =
+            self.standstills.watch(status_report, status_report.taken_at);
+        status_report.stuck = self.progress.watch(status_report, status_report.taken_at);
+        let mut status = status(status_report);
+        let now_ms = status_report.wall_ms();
+        self.onsets.date(&mut status, now_ms);
+        for reason in status.reasons.iter_mut().chain(&mut status.notes) {
+            reason.muted_until_ms = status_report.state.notices().muted_until(&reason.code, now_ms);
+        }
+        status
+    }
+}
+
+/// The cluster's health at one moment.
+pub fn status(status_report: &StatusReport) -> api::GetStatusResponse {
+    let (mut reasons, (failing, of_disks)) = (Vec::new(), disks::all(status_report));
+    nodes::own_shards(status_report, &mut reasons);
+    if let Some(waiting) = &status_report.migration {
+        // No volume runs yet, so every other reason would be an effect of this one.
+        reasons.push(reason(api::ClusterHealth::Unavailable, "level-behind", "", waiting.clone()));
+    } else if !status_report.refused.contains_key(&ShardId(0)) {
+        // A refused node gets no reports, so it can't judge the other nodes.
+        // List causes before their effects.
+        quorum(status_report, &mut reasons);
+        nodes::other_cluster(status_report, &mut reasons);
+        nodes::configured(status_report, &mut reasons);
+        nodes::absent(status_report, &mut reasons);
+        nodes::links(status_report, &mut reasons);
+        for pool in status_report.state.pools() {
+            pools::pool(status_report, pool, &mut reasons);
+        }
+        reasons.extend(failing);
+        pools::provisioned(status_report, &mut reasons);
+        keys::all(status_report, &mut reasons);
+        snapshots::all(status_report, &mut reasons);
+        volumes::all(status_report, &mut reasons);
+        progress::all(status_report, &mut reasons);
+        backups::all(status_report, &mut reasons);
+    }
+    reasons.sort_by_key(|reason| std::cmp::Reverse(reason.severity));
+    // An open node is less urgent than any other reason.
+    let (open, open_on_purpose) = security::open(status_report).unzip();
+    reasons.extend(open);
+    let worst = reasons.first().map(|reason| reason.severity);
+    let leader = status_report.leader(GroupId::CLUSTER).map_or(0, |(node, _)| node.0);
+    api::GetStatusResponse {
+        health: worst.unwrap_or(api::ClusterHealth::Ok.into()),
+        reasons,
+        open_on_purpose: open_on_purpose.unwrap_or_default(),
+        cluster_id: status_report.state.cluster().to_string(),
+        generation: status_report.state.generation(),
+        leader_node: leader,
+        revision: status_report.state.revision(),
+        answering_node: status_report.own.0,
+        counts: Some(counts(status_report)),
+        notes: [
+            of_disks,
+            notes::all(status_report),
+            security::notes(status_report),
+            keys::notes(status_report),
+            backups::notes(status_report),
+        ]
+        .concat(),
+    }
+}
+
+fn reason(
+    severity: api::ClusterHealth,
+    code: &str,
+    object: &str,
+    message: String,
+) -> api::HealthReason {
+    let (code, object) = (code.to_owned(), object.to_owned());
+    api::HealthReason { severity: severity.into(), code, object, message, ..Default::default() }
+}
+
+fn quorum(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let (answering, wanted) = status_report.answering_and_needed();
+    if answering >= wanted && status_report.leader(GroupId::CLUSTER).is_some() {
+        return;
+    }
+    reasons.extend(doubts::of_group(status_report, GroupId::CLUSTER, None));
+    let all = status_report.voters();
+    let nodes = if all < status_report.nodes { "voting nodes" } else { "nodes" };
+    let message = if status_report.state.nodes().next().is_none() {
+        not_joined(status_report, wanted)
+    } else if answering >= wanted {
+        format!(
+            "the cluster group has no leader although {answering} of {all} {nodes} answer: volumes can't be \
+             created, changed or deleted. An election takes some seconds; if this lasts, check the network between \
+             the nodes, and start the others"
+        )
+    } else {
+        format!(
+            "the cluster group has no leader among the {answering} of {all} {nodes} that answer; {wanted} \
+             must run and see each other: volumes can't be created, changed or deleted. If most disks are gone for good, \
+             format nothing and see docs/guide/recover.md"
+        )
+    };
+    reasons.push(reason(api::ClusterHealth::Unavailable, "no-quorum", "", message));
+}
+
+/// What a node waits for that has never heard from its cluster.
+fn not_joined(status_report: &StatusReport, wanted: usize) -> String {
+    let founder = status_report.members.first();
+    match founder.filter(|contact| status_report.node_report(contact.node).is_none()) {
+        Some(Contact { name, .. }) => format!(
+            "this node has not joined a cluster yet, and a new cluster waits for {name}, the node with the \
+             lowest id: start it"
+        ),
+        None => format!(
+            "this node has not joined a cluster yet: {wanted} nodes must run and see each other"
+        ),
+    }
+}
+
+fn counts(status_report: &StatusReport) -> api::Counts {
+    let state = &status_report.state;
+    let shown = state.volumes().filter(|volume| !volume.is_deleted()).count();
+    let living = || state.volumes().filter(|volume| volume.is_live());
+    let healths =
+        Vec::from_iter(living().map(|volume| conditions::health_of(status_report, volume)));
+    let health = |wanted: api::VolumeHealth| {
+        count(healths.iter().filter(|health| **health == wanted).count())
+    };
+    let is_missing = |founder: &&Contact| state.node(founder.node).is_none();
+    let missing = status_report.members.all().filter(is_missing).count();
+    let up = state.nodes().filter(|node| status_report.node_report(node.id).is_some()).count();
+    let pools = || state.pools().filter(|pool| !status_report.is_taken_out(pool));
+    let working = || pools().filter(|pool| status_report.pool_state(pool) == PoolState::Ok);
+    let kept = state.replicas().filter(|replica| replica.state != ReplicaState::Removed);
+    let known = pools().filter(|pool| pool.state != PoolState::Lost).count();
+    api::Counts {
+        nodes: count(state.nodes().count() + missing),
+        nodes_up: count(up),
+        pools: count(known),
+        pools_ok: count(
+            working().filter(|pool| status_report.node_report(pool.node).is_some()).count(),
+        ),
+        volumes: count(shown),
+        volumes_ok: health(api::VolumeHealth::Ok),
+        volumes_degraded: health(api::VolumeHealth::Degraded) + health(api::VolumeHealth::DataLoss),
+        volumes_unavailable: health(api::VolumeHealth::Unavailable),
+        volumes_deleting: count(shown - living().count()),
+        replicas: count(kept.count()),
+        capacity_bytes: working().map(|pool| pool.space.capacity_bytes).sum(),
+        used_bytes: working().map(|pool| status_report.used_bytes(pool)).sum(),
+        promised_bytes: Provisioning::of(state).provisioned,
+        snapshots: count(state.volumes().map(listed).sum()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    mod troubles;
+
+    use ballast_block::{NodeId, PoolId};
+    use ballast_cluster::{Command, PoolSpace, RegisterNode};
+    use ballast_env::network::Address;
+    use ballast_node::cluster_group::Members;
+    use ballast_node::groups::{NodeReportV1, ReplicaReportV1};
+
+    use super::*;
+    use crate::fixtures::{leased, status_report};
+
+    #[test]
+    fn scrub_findings_and_stalled_writes_are_reported() {
+        let mut status_report = status_report(leased(1, 0));
+        let replica = *status_report.state.replicas().next().expect("the volume has one");
+        let mut said = |differing, unrepaired, waits_ms| {
+            let (group_id, replica_id) = (replica.group_id.0, replica.id.0);
+            let report = ReplicaReportV1 {
+                group_id,
+                replica: replica_id,
+                differing,
+                unrepaired,
+                waits_ms,
+                ..ReplicaReportV1::default()
+            };
+            let report = NodeReportV1 { replicas: vec![report], ..NodeReportV1::default() };
+            status_report.reports_mut().insert(ShardId(0), [(replica.node, report)].into());
+            let codes = status(&status_report).reasons.into_iter().map(|reason| reason.code);
+            let known = ["replicas-differ", "blocks-damaged", "writes-wait"];
+            codes.filter(|code| known.contains(&&**code)).collect::<Vec<_>>()
+        };
+        assert_eq!(said(0, 0, 900), [""; 0]);
+        assert_eq!(said(2, 0, 0), ["replicas-differ"]);
+        assert_eq!(said(0, 1, 0), ["blocks-damaged"]);
+        assert_eq!(said(0, 0, 60_000), ["writes-wait"]);
+    }
+
+    #[test]
+    fn a_removal_does_not_promise_to_rebuild_a_lost_volume() {
+        let mut state = leased(1, 0);
+        assert!(removal_waits_for(&state, NodeId(1)).contains("to be rebuilt elsewhere"));
+        let (pool, space) = (PoolId::from_bytes([1; 16]), PoolSpace::default());
+        state.apply(Command::Pool(PoolCommand::Report { pool, space, state: PoolState::Lost }));
+        assert!(removal_waits_for(&state, NodeId(1)).contains("can't be rebuilt"));
+    }
+
+    #[test]
+    fn overcommitment_beyond_the_limit_is_reported() {
+        let mut state = leased(3, 0);
+        let (pool, state_of_pool) = (PoolId::from_bytes([1; 16]), PoolState::Ok);
+        let space = PoolSpace { capacity_bytes: 1 << 20, used_bytes: 0 };
+        state.apply(Command::Pool(PoolCommand::Report { pool, space, state: state_of_pool }));
+        let mut status_report = status_report(state);
+        let mut told = |percent| {
+            status_report.overcommit_percent = percent;
+            let status = status(&status_report);
+            assert_eq!(status.counts.expect("counts").promised_bytes, 3 << 20);
+            let is_fault = status.reasons.iter().any(|reason| reason.code == "overcommitted");
+            assert_ne!(is_fault, status.notes.iter().any(|note| note.code == "thin-provisioned"));
+            is_fault
+        };
+        assert!(!told(None) && !told(Some(300)) && told(Some(299)));
+    }
+
+    /// The status message with this code, given these reports from nodes 1 and 2.
+    fn said(code: &str, reports: [NodeReportV1; 2]) -> Option<String> {
+        let mut status_report = status_report(leased(0, 0));
+        status_report.state.apply(Command::RegisterNode(RegisterNode {
+            node: NodeId(2),
+            name: "n2".to_owned(),
+            peer_address: "10.0.0.2:7430".to_owned(),
+            labels: [].into(),
+        }));
+        status_report.reports_mut().insert(ShardId(0), (1..).map(NodeId).zip(reports).collect());
+        let status = status(&status_report);
+        let mut all = status.reasons.into_iter().chain(status.notes);
+        all.find(|reason| reason.code == code).map(|reason| reason.message)
+    }
+
+    #[test]
+    fn a_pool_is_nearly_full_from_85_percent_on() {
+        let free = |gib: u64| NodeReportV1 { pool_free: gib << 30, ..Default::default() };
+        assert_eq!(said("pool-nearly-full", [154, 0].map(free)), None);
+        assert!(said("pool-nearly-full", [153, 0].map(free)).unwrap().contains("has 153 GiB left"));
+    }
+
+    #[test]
+    fn clocks_that_differ_are_noted() {
+        let clock = |wall_ms| NodeReportV1 { wall_ms, ..Default::default() };
+        assert_eq!(said("clock-differs", [50_000, 51_000].map(clock)), None);
+        assert_eq!(said("clock-differs", [50_000, 0].map(clock)), None, "an older program");
+        let note = said("clock-differs", [1, 10_800_001].map(clock)).unwrap();
+        assert!(note.contains("n2 and n1 are 3 h apart"), "{note}");
+    }
+
+    #[test]
+    fn a_missing_link_between_live_nodes_is_reported() {
+        let linked = |links| NodeReportV1 { links, ..Default::default() };
+        assert_eq!(said("link-down", [vec![2], vec![1]].map(linked)), None);
+        let message = said("link-down", [vec![2], vec![]].map(linked)).unwrap();
+        assert!(message.contains("n2 has no link to n1"), "{message}");
+    }
+
+    #[test]
+    fn a_node_that_never_joined_is_reported_missing() {
+        let mut status_report = status_report(leased(1, 0));
+        let known = status_report.state.nodes().next().expect("a node").clone();
+        let founder = |node, name: &str| Contact {
+            node,
+            name: name.to_owned(),
+            peer_address: "127.0.0.1:7430".parse().map(Address::Tcp).expect("an address"),
+        };
+        let mut said = |all: Vec<Contact>| {
+            status_report.members = Members::new(known.id, &all);
+            let status = status(&status_report);
+            let codes = status.reasons.into_iter().map(|reason| reason.code);
+            let codes: Vec<_> = codes.filter(|code| code.starts_with("node-")).collect();
+            (codes, status.counts.expect("counts").nodes)
+        };
+        let own = founder(known.id, &known.name);
+        let (before, nodes) = said(vec![own.clone()]);
+        let (missing, more) = said(vec![own, founder(NodeId(77), "late")]);
+        assert!(missing.contains(&"node-missing".to_owned()) && more == nodes + 1, "{missing:?}");
+        assert!(!before.contains(&"node-missing".to_owned()), "{before:?}");
+        let (renamed, _) = said(vec![founder(known.id, "other")]);
+        assert!(renamed.contains(&"node-renamed".to_owned()), "{renamed:?}");
+    }
+}

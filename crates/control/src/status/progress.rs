@@ -1,0 +1,165 @@
+//! Notices volumes whose creation, change of replicas or deletion gets no further, whatever the
+//! cause, by comparing one status with the last.
+
+use ballast_env::clock::Instant;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use ballast_api::v1 as api;
+use ballast_block::VolumeId;
+use ballast_block::show::show_seconds;
+use ballast_cluster::replicas::{ReplicaCommand, Stage, other_pool};
+use ballast_cluster::volumes::VolumeCommand;
+use ballast_cluster::{Replica, ReplicaState, Volume, VolumePhase};
+
+use super::reason;
+use crate::report::StatusReport;
+use ballast_cluster::volumes::handle;
+
+const STUCK_AFTER: Duration = Duration::from_mins(1);
+
+/// What changes while work on a volume goes on: the revision of its changes, and each replica's
+/// state and copied bytes. The log's end counts only for a replica that joins.
+type Mark = (u64, Vec<(ReplicaState, Option<u64>, Option<u64>)>);
+
+/// The mark of each volume with work under way, and since when it has been that one.
+#[derive(Default)]
+pub struct Progress(Mutex<BTreeMap<VolumeId, (Mark, Instant)>>);
+
+impl Progress {
+    /// The volumes that have made no progress for long, and for how long.
+    pub fn watch(&self, seen: &StatusReport, now: Instant) -> Vec<(VolumeId, Duration)> {
+        let mut known = self.0.lock().expect("a panic ends the process");
+        let busy =
+            seen.state.volumes().filter(|volume| work(seen, volume).is_some()).map(|volume| {
+                let mark = mark(seen, volume);
+                let same = known.get(&volume.id).filter(|(last, _)| *last == mark);
+                (volume.id, (mark, same.map_or(now, |entry| entry.1)))
+            });
+        *known = busy.collect();
+        let lasts = known.iter().map(|(&id, (_, since))| (id, now.since(*since)));
+        lasts.filter(|(_, lasts)| *lasts >= STUCK_AFTER).collect()
+    }
+}
+
+/// The work under way. A change that waits for its clones leaves the progress to theirs, and a
+/// verification ends by itself.
+fn work(seen: &StatusReport, volume: &Volume) -> Option<&'static str> {
+    let mut replicas = seen.state.replicas_of(volume.part.group_id);
+    match volume.phase {
+        VolumePhase::Creating => Some("creation"),
+        VolumePhase::Deleting => Some("deletion"),
+        VolumePhase::Ready if replicas.any(|replica| why_not_created(seen, replica).is_some()) => {
+            Some("creation of a replica")
+        }
+        VolumePhase::Ready => volume
+            .part
+            .change()
+            .filter(|change| !matches!(change.stage, Stage::Verifying | Stage::MovingClones))
+            .map(|_| "change of replicas"),
+    }
+}
+
+fn mark(seen: &StatusReport, volume: &Volume) -> Mark {
+    let leader = seen.leader(volume.part.group_id).map(|(_, report)| report);
+    let of = |replica: &Replica| {
+        let mut rebuilds = leader.into_iter().flat_map(|report| &report.rebuilds);
+        let copied = rebuilds
+            .find(|rebuild| rebuild.replica == replica.id.0)
+            .map(|rebuild| rebuild.done_bytes);
+        let joins = seen.report(replica).filter(|_| volume.part.joining().contains(&replica.id));
+        (replica.state, copied, joins.map(|report| report.last_index))
+    };
+    (
+        volume.part.changes.revision,
+        seen.state.all_replicas_of(volume.part.group_id).map(of).collect(),
+    )
+}
+
+/// Adds a reason for each volume that is stuck.
+pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    for &(id, lasts) in &seen.stuck {
+        let volume = seen.state.volume(id).expect("it was found in this state");
+        let (name, lasts) = (handle(volume), show_seconds(lasts.as_secs()));
+        let replicas = seen.state.all_replicas_of(volume.part.group_id);
+        let mut causes =
+            Vec::from_iter(replicas.filter_map(|replica| cause(seen, volume, replica)));
+        causes.extend(seen.change(volume).map(|change| change.progress));
+        if causes.is_empty() {
+            causes.push("see the logs of its nodes".to_owned());
+        }
+        let (work, causes) = (work(seen, volume).unwrap_or_default(), causes.join("; "));
+        let message =
+            format!("the {work} of volume {name} has made no progress for {lasts}: {causes}");
+        reasons.push(reason(api::ClusterHealth::Degraded, "no-progress", &name, message));
+    }
+}
+
+fn why_not_created<'a>(seen: &'a StatusReport, replica: &Replica) -> Option<&'a String> {
+    if replica.state != ReplicaState::Creating {
+        return None;
+    }
+    seen.shard_report(seen.state.place_of(replica))?.not_created.get(&replica.id.0)
+}
+
+fn cause(seen: &StatusReport, volume: &Volume, replica: &Replica) -> Option<String> {
+    let on = seen.name_of(replica.node);
+    if seen.shard_report(seen.state.place_of(replica)).is_none() {
+        return Some(format!("{on} does not answer"));
+    }
+    let cause = format!("{on} can't create its replica: {}", why_not_created(seen, replica)?);
+    let nodes = seen.state.nodes().map(|node| node.id);
+    let absent = Vec::from_iter(nodes.filter(|&node| seen.node_report(node).is_none()));
+    Some(match other_pool(&seen.state, volume, replica, &absent) {
+        Some(_) => cause,
+        None => format!("{cause}; no other pool can take it: delete volumes, or add a disk"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_cluster::{Command, CreateVolume, Reply};
+    use ballast_node::groups::NodeReportV1;
+
+    use super::*;
+    use crate::fixtures::{status_report, with_snapshots};
+
+    #[test]
+    fn a_replica_without_another_pool_is_reported_also_once_its_volume_is_ready() {
+        let mut state = with_snapshots(0, 0);
+        let Reply::Volume(volume) =
+            state.apply(Command::Volume(VolumeCommand::Create(CreateVolume {
+                volume: VolumeId::from_bytes([7; 16]),
+                name: "db".to_owned(),
+                size_bytes: 1 << 20,
+                replicas: 1,
+                created_at_ms: 0,
+                preferred: Vec::new(),
+                absent: Vec::new(),
+                disks: None,
+                key: None,
+                profile: Default::default(),
+            })))
+        else {
+            panic!("not a volume")
+        };
+        let replica = *state.replica(volume.replicas[0]).unwrap();
+        for work in ["creation", "creation of a replica"] {
+            let not_created = [(replica.id.0, "no slot".to_owned())].into();
+            let (mut report, progress) = (status_report(state.clone()), Progress::default());
+            let of_node = NodeReportV1 { not_created, ..Default::default() };
+            report.seen.add([(state.place_of(&replica), of_node)].into());
+            let (begun, mut reasons) = (Instant::default(), Vec::new());
+            progress.watch(&report, begun);
+            report.stuck = progress.watch(&report, begun.after(STUCK_AFTER));
+            all(&report, &mut reasons);
+            let said = &reasons[0].message;
+            assert!(said.starts_with(&format!("the {work} of volume db")), "{said}");
+            assert!(said.contains("no slot; no other pool can take it"), "{said}");
+            state.apply(Command::Replica(ReplicaCommand::GroupFormed {
+                group_id: volume.part.group_id,
+            }));
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! What is still plain, and which certificates need care.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ballast_api::v1 as api;
+use ballast_block::NodeId;
+use ballast_block::show::show_seconds;
+use ballast_cluster::health::SecurityV1;
+use ballast_cluster::security::{Traffic, revoked_nodes};
+use ballast_secure::NVME_KEY;
+
+use super::reason;
+use crate::report::StatusReport;
+
+/// What a node says, if it answers.
+pub fn report_of(seen: &StatusReport, node: NodeId) -> Option<SecurityV1> {
+    Some(seen.node_report(node)?.security.clone().unwrap_or_default())
+}
+
+fn reports(seen: &StatusReport) -> Vec<(&str, SecurityV1)> {
+    seen.state.nodes().filter_map(|node| Some((&*node.name, report_of(seen, node.id)?))).collect()
+}
+
+fn without_certificate<'a>(reports: &[(&'a str, SecurityV1)]) -> Vec<&'a str> {
+    reports
+        .iter()
+        .filter(|(_, report)| report.certificate.is_none())
+        .map(|(name, _)| *name)
+        .collect()
+}
+
+/// In words, the connections that requiring TLS would close.
+fn plain_connections(reports: &[(&str, SecurityV1)], traffic: Traffic) -> Option<String> {
+    let all = || reports.iter().filter_map(|(_, report)| report.plain.get(traffic.name()));
+    let from = BTreeSet::from_iter(all().flat_map(|usage| &usage.from).map(String::as_str));
+    all()
+        .next()
+        .map(|_| format!("there are plain connections from {}", Vec::from_iter(from).join(", ")))
+}
+
+/// Why TLS can't be required now. No force cuts off a node that is known to have no certificate.
+pub fn obstacles(seen: &StatusReport, traffic: Traffic, force: bool) -> Vec<String> {
+    let (reports, mut found) = (reports(seen), Vec::new());
+    let bare = without_certificate(&reports).join(", ");
+    found.extend((!bare.is_empty()).then(|| format!("restart {bare} with the table [tls] first")));
+    if !force && found.is_empty() {
+        let silent = seen.state.nodes().filter(|node| seen.node_report(node.id).is_none());
+        found.extend(
+            silent.map(|node| format!("{} does not answer, and may lack a certificate", node.name)),
+        );
+        found.extend(plain_connections(&reports, traffic));
+        let remedy = match traffic {
+            Traffic::Peers => "wait until all nodes run with certificates",
+            Traffic::Admin => "give those clients --tls-dir, this command too",
+            Traffic::Hosts => {
+                "give those hosts certificates (`ballastctl lease list` has their volumes)"
+            }
+        };
+        found.extend((!found.is_empty()).then(|| format!("{remedy}, or give --force")));
+    }
+    found
+}
+
+fn lacks_nvme_key(seen: &StatusReport, node: NodeId) -> bool {
+    let mut keys = seen.node_report(node).into_iter().flat_map(|report| &report.keys);
+    report_of(seen, node).is_some_and(|report| report.takes_secrets)
+        && keys.all(|key| key.id().name != NVME_KEY)
+}
+
+/// The message about that.
+pub fn nvme_key_missing(node: &str) -> String {
+    format!(
+        "{node} lacks the key nvme: put the other nodes' file into its folder `keys`, and wait 10 \
+         seconds. If there is none yet, make it with `ballastctl key new nvme --dir DIR`"
+    )
+}
+
+/// The nodes that admit other machines without a certificate, each with whether its configuration
+/// says so. Release 0.2.0 does not report its listeners or its keys, and counts as having both.
+fn open_nodes(seen: &StatusReport) -> Vec<(&str, bool)> {
+    let nodes = seen.state.nodes().filter_map(|node| {
+        let report = seen.node_report(node.id)?.security.as_ref()?;
+        let is_required = |traffic: &Traffic| {
+            // A node without a certificate lets its peers in whatever the cluster requires.
+            let follows_rule = report.certificate.is_some() || *traffic != Traffic::Peers;
+            report.requires || follows_rule && seen.state.security().required.contains(traffic)
+        };
+        let exposure = report.exposure.as_ref();
+        let is_reachable = |traffic: &Traffic| {
+            exposure.is_none_or(|all| all.reachable.iter().any(|of| of == traffic.name()))
+        };
+        let is_open =
+            Traffic::ALL.iter().any(|traffic| is_reachable(traffic) && !is_required(traffic));
+        is_open.then(|| (&*node.name, exposure.is_none_or(|exposure| exposure.allows_plain)))
+    });
+    nodes.collect()
+}
+
+/// The reason for the health `open`, if any node is open, and whether all are open on purpose.
+pub fn open(seen: &StatusReport) -> Option<(api::HealthReason, bool)> {
+    let open = open_nodes(seen);
+    let is_on_purpose = open.iter().all(|(_, says_so)| *says_so);
+    let names = Vec::from_iter(open.iter().map(|(name, _)| *name)).join(", ");
+    let accept = match is_on_purpose {
+        true => "",
+        false => ", or accept that with `insecure = true` in each node's configuration",
+    };
+    let message = format!(
+        "other machines get into {names} without a certificate: require TLS \
+         (docs/guide/security.md){accept}"
+    );
+    let reason = reason(api::ClusterHealth::Open, "nodes-open", "", message);
+    (!open.is_empty()).then_some((reason, is_on_purpose))
+}
+
+/// The notes of a status.
+pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
+    if seen.node_report(seen.own).is_none_or(|own| own.security.is_none()) {
+        return Vec::new();
+    }
+    let note = |code, object: &str, message| reason(api::ClusterHealth::Ok, code, object, message);
+    let reports = reports(seen);
+    let plain = plain_text(seen, &reports).into_iter();
+    let mut notes = Vec::from_iter(plain.map(|(object, text)| note("plain-text", object, text)));
+    for (name, it) in reports.iter().filter(|(_, report)| !report.problem.is_empty()) {
+        let message = format!(
+            "node {name} keeps its last certificate, and could not start now: {}",
+            it.problem
+        );
+        notes.push(note("certificate-unusable", name, message));
+    }
+    for node in seen.state.nodes().filter(|node| lacks_nvme_key(seen, node.id)) {
+        notes.push(note("nvme-key-missing", &node.name, nvme_key_missing(&node.name)));
+    }
+    let now = seen.wall_ms() / 1000;
+    for (identity, &expires) in
+        BTreeMap::from_iter(reports.iter().flat_map(|(_, report)| &report.due))
+    {
+        let when = match expires.checked_sub(now) {
+            Some(left) => format!("expires in {}", show_seconds(left)),
+            None => format!("has expired {} ago", show_seconds(now - expires)),
+        };
+        let message = format!(
+            "the certificate of {identity} {when}: renew it with `ballastctl cluster issue`, or \
+             on Kubernetes see the log of ballast-operator"
+        );
+        notes.push(note("certificate-expires", identity, message));
+    }
+    for node in revoked_nodes(&seen.state) {
+        let message = format!(
+            "node {0} is revoked: remove it, or give it a new certificate and run `ballastctl \
+             cluster readmit node/{0}`. Both need a quorum: without one, see docs/guide/security.md",
+            node.name
+        );
+        notes.push(note("node-revoked", &node.name, message));
+    }
+    notes
+}
+
+/// Each way in without a certificate: its traffic, if it is only one, and a message.
+fn plain_text(seen: &StatusReport, reports: &[(&str, SecurityV1)]) -> Vec<(&'static str, String)> {
+    let bare = without_certificate(reports);
+    if !bare.is_empty() {
+        let nodes =
+            if bare.len() == reports.len() { "any node".to_owned() } else { bare.join(", ") };
+        let message = format!(
+            "there is no TLS on {nodes}: whoever reaches a port can read and delete every volume \
+             (docs/guide/security.md)"
+        );
+        return vec![("", message)];
+    }
+    let is_open = |traffic: &Traffic| {
+        !seen.state.security().required.contains(traffic)
+            && reports.iter().any(|(_, report)| !report.requires)
+    };
+    let open = Traffic::ALL.into_iter().filter(is_open).map(|traffic| {
+        let who = match traffic {
+            Traffic::Peers => "anybody may act as a node",
+            Traffic::Admin => "anybody is an administrator",
+            Traffic::Hosts => "anybody may use volumes",
+        };
+        let now =
+            plain_connections(reports, traffic).unwrap_or_else(|| "all have TLS now".to_owned());
+        (traffic.name(), format!("{who} until `ballastctl cluster tls require {traffic}`; {now}"))
+    });
+    let excused =
+        BTreeSet::from_iter(reports.iter().flat_map(|(_, report)| &report.plain_hosts).cloned());
+    let excused = Some(Vec::from_iter(excused).join(", ")).filter(|hosts| !hosts.is_empty());
+    let excused = excused
+        .map(|hosts| ("plain_hosts", format!("anybody in {hosts} may use volumes without TLS")));
+    let by_secret = reports.iter().any(|(_, report)| report.takes_secrets).then(|| {
+        ("authenticated", "NVMe hosts that connect by their secrets have no encryption".to_owned())
+    });
+    open.chain(excused).chain(by_secret).collect()
+}

@@ -1,0 +1,367 @@
+//! What is wrong with snapshots, rollbacks and flattens, and with the bases of clones.
+
+use std::collections::BTreeMap;
+
+use ballast_api::v1 as api;
+use ballast_block::show::{show_seconds, show_size};
+use ballast_cluster::pools::PoolCommand;
+use ballast_cluster::replicas::ReplicaCommand;
+use ballast_cluster::snapshots::SnapshotCommand;
+use ballast_cluster::volumes::VolumeCommand;
+use ballast_cluster::{SnapshotPhase, Volume, VolumePhase};
+
+use super::reason;
+use super::volumes::rests_on_damaged_map;
+use crate::report::StatusReport;
+use crate::report::ancestry::{api_progress, label};
+use ballast_cluster::volumes::handle;
+
+/// How long a snapshot must wait for its cut to be reported. Far more than an election takes, and
+/// than clocks differ unnoticed.
+const CUTTING_MIN_MS: u64 = 30_000;
+
+/// Adds the status reasons for snapshots and bases.
+pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    bases(status_report, reasons);
+    reasons.extend(
+        rewrites(status_report).filter(|reason| reason.severity() != api::ClusterHealth::Ok),
+    );
+    for (volume, snapshot) in
+        status_report.state.snapshots().filter(|(_, snapshot)| snapshot.is_listed())
+    {
+        let (name, waits_ms) =
+            (&snapshot.name, status_report.wall_ms().saturating_sub(snapshot.created_at_ms));
+        let (code, message) = match snapshot.phase {
+            SnapshotPhase::Cutting if waits_ms >= CUTTING_MIN_MS => (
+                "snapshot-waits",
+                format!(
+                    "snapshot {name} was asked for {} ago, and is taken once volume {} has a leader: start \
+                     its nodes, or delete the snapshot",
+                    show_seconds(waits_ms / 1000),
+                    label(volume)
+                ),
+            ),
+            SnapshotPhase::Lost => (
+                "snapshot-lost",
+                format!(
+                    "snapshot {name} was not on the replica that volume {} was recovered from: delete it",
+                    label(volume)
+                ),
+            ),
+            _ => continue,
+        };
+        reasons.push(reason(api::ClusterHealth::Degraded, code, name, message));
+    }
+}
+
+/// Adds the notes on rollbacks and flattens that go on, and on space that a flatten would free.
+pub fn notes(status_report: &StatusReport, notes: &mut Vec<api::HealthReason>) {
+    notes.extend(
+        rewrites(status_report).filter(|reason| reason.severity() == api::ClusterHealth::Ok),
+    );
+    let state = &status_report.state;
+    for clone in
+        state.volumes().filter(|volume| volume.is_live() && volume.rewrites.flatten.is_none())
+    {
+        let Some((_, base)) = clone.base().and_then(|base| state.snapshot(base.snapshot)) else {
+            continue;
+        };
+        // The check also refuses a clone that is still being created.
+        let is_tight =
+            || clone.phase == VolumePhase::Ready && state.check_fills(clone.id, &[]).is_err();
+        if base.is_listed() || base.clones > 1 || !is_tight() {
+            continue;
+        }
+        let (name, size) = (&clone.name, show_size(base.data_bytes));
+        let remedy = match clone.can_be_flattened() {
+            true => format!(
+                "`ballastctl volume flatten {name}` copies the rest, if the pools have room for \
+                 that, and frees what nothing else holds"
+            ),
+            false => format!("delete its older snapshots (`ballastctl volume show {name}`)"),
+        };
+        let message = format!(
+            "volume {name} keeps deleted snapshots of up to {size} in use, also where it has \
+             overwritten them: {remedy}"
+        );
+        notes.push(reason(api::ClusterHealth::Ok, "source-kept", name, message));
+    }
+}
+
+/// One line for each volume that is being rolled back or flattened.
+fn rewrites(status_report: &StatusReport) -> impl Iterator<Item = api::HealthReason> {
+    let open = status_report.state.volumes().filter(|volume| volume.rewrites.open().is_some());
+    open.map(|volume| {
+        let leader = status_report.leader(volume.part.group_id);
+        rewrite(volume, leader.map(|(_, report)| api_progress(volume, report).unwrap_or_default()))
+    })
+}
+
+/// `progress` is `None` if the volume has no leader.
+fn rewrite(volume: &Volume, progress: Option<api::RewriteProgress>) -> api::HealthReason {
+    let name = &volume.name;
+    let (code, what, command) =
+        match volume.rewrites.rolling_back().map(|rollback| &rollback.to_name) {
+            Some(to) => (
+                "rolling-back",
+                format!("is being rolled back to snapshot {to}, and can't be used until then"),
+                format!("rollback {name} --to {to}"),
+            ),
+            None => ("flattening", "is being flattened".to_owned(), format!("flatten {name}")),
+        };
+    let (severity, code, state) = match progress {
+        None => {
+            (api::ClusterHealth::Ok, code, "it waits for the volume to have a leader".to_owned())
+        }
+        Some(api::RewriteProgress { damaged_offset: Some(offset), .. }) => (
+            api::ClusterHealth::Degraded,
+            "rewrite-damaged",
+            format!(
+                "no replica that answers can read the block at byte {offset}; start the volume's other \
+                 nodes, or leave zeroes there with `ballastctl volume {command} --skip-damaged`"
+            ),
+        ),
+        Some(api::RewriteProgress { waits_for_space: true, .. }) => (
+            api::ClusterHealth::Degraded,
+            "rewrite-waits",
+            "a pool is full; it goes on when snapshots or volumes there are deleted".to_owned(),
+        ),
+        Some(api::RewriteProgress { percent, written_bytes, .. }) => (
+            api::ClusterHealth::Ok,
+            code,
+            format!("{percent}%, {} written", show_size(written_bytes)),
+        ),
+    };
+    reason(severity, code, name, format!("volume {name} {what}: {state}"))
+}
+
+/// Reports each replica of a source that clones beside it wait for.
+fn bases(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let mut waiting = BTreeMap::new();
+    for clone in status_report.state.volumes() {
+        let Some(source) = clone.base().and_then(|base| status_report.state.volume(base.volume))
+        else {
+            continue;
+        };
+        for replica in status_report.counted(clone) {
+            // A damaged map of the source has a reason of its own, and may never be rebuilt.
+            if status_report.report(replica).is_some_and(|report| report.base_missing)
+                && !rests_on_damaged_map(status_report, clone, replica.node)
+            {
+                *waiting.entry((handle(source), label(source), replica.node)).or_insert(0_u32) += 1;
+            }
+        }
+    }
+    for ((source, name, node), clones) in waiting {
+        let message = format!(
+            "clones of volume {name} ({clones}) can't be read on {} until its replica there is rebuilt: \
+             keep its other nodes running. If a recovery has lost their snapshot \
+             (`ballastctl snapshot list --all`), delete them instead",
+            status_report.name_of(node)
+        );
+        reasons.push(reason(api::ClusterHealth::Degraded, "base-missing", &source, message));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_block::{NodeId, PoolId, Sequence, ShardId, SnapshotId, VolumeId};
+    use ballast_cluster::{
+        CloneVolume, ClusterState, Command, CutReport, PoolSpace, PoolState, Reply, RollbackVolume,
+        SnapshotContent, SnapshotsApplied, Source,
+    };
+    use ballast_node::groups::{NodeReportV1, ReplicaReportV1, RewriteReportV1};
+
+    use super::super::status;
+    use super::*;
+    use crate::fixtures::{status_report, with_snapshots};
+
+    fn said(state: &ClusterState, report: NodeReportV1, code: &str) -> Option<api::HealthReason> {
+        let mut status_report = status_report(state.clone());
+        status_report.reports_mut().insert(ShardId(0), [(NodeId(1), report)].into());
+        status(&status_report).reasons.into_iter().find(|reason| reason.code == code)
+    }
+
+    /// Also returns the report that made it ready.
+    fn with_a_ready_snapshot() -> (ClusterState, SnapshotsApplied) {
+        let mut state = with_snapshots(1, 1);
+        let (volume, snapshot) = state.snapshots().map(|(v, s)| (v.id, s.id)).next().unwrap();
+        let (sequence, content) = (Sequence(5), SnapshotContent::Raw);
+        let cuts = vec![CutReport {
+            snapshot,
+            sequence,
+            size_bytes: 1 << 20,
+            content,
+            data_bytes: 0,
+            at_ms: None,
+        }];
+        let taken = SnapshotsApplied {
+            volume,
+            revision: 1,
+            cuts,
+            absent: Vec::new(),
+            ended: false,
+            at_ms: 0,
+            rewrites: None,
+        };
+        state.apply(Command::Snapshot(SnapshotCommand::Applied(taken.clone())));
+        (state, taken)
+    }
+
+    /// Also returns the source and the clone.
+    fn with_a_clone() -> (ClusterState, VolumeId, Volume) {
+        let (mut state, taken) = with_a_ready_snapshot();
+        let (volume, snapshot) = (taken.volume, taken.cuts[0].snapshot);
+        let Reply::Volume(clone) =
+            state.apply(Command::Snapshot(SnapshotCommand::CloneVolume(CloneVolume {
+                request: None,
+                volume: VolumeId::from_bytes([9; 16]),
+                name: "clone".to_owned(),
+                source: Source::Snapshot(snapshot),
+                random: SnapshotId::from_bytes([9; 16]),
+                size_bytes: None,
+                replicas: None,
+                created_at_ms: 0,
+                preferred: Vec::new(),
+                absent: Vec::new(),
+                disks: None,
+                key: None,
+                profile: Default::default(),
+            })))
+        else {
+            panic!("not a volume")
+        };
+        (state, volume, Volume::clone(&clone))
+    }
+
+    #[test]
+    fn a_snapshot_that_is_not_cut_for_long_is_reported() {
+        let state = with_snapshots(1, 1);
+        let at = |wall_ms| {
+            said(&state, NodeReportV1 { wall_ms, ..Default::default() }, "snapshot-waits")
+        };
+        assert_eq!(at(29_000), None);
+        assert_eq!(at(31_000).unwrap().object, "v-000-0");
+    }
+
+    #[test]
+    fn a_snapshot_that_a_recovery_has_lost_is_reported() {
+        let (mut state, taken) = with_a_ready_snapshot();
+        let (volume, snapshot) = (taken.volume, taken.cuts[0].snapshot);
+        assert_eq!(said(&state, NodeReportV1::default(), "snapshot-lost"), None);
+        state.apply(Command::Snapshot(SnapshotCommand::Doubt { volume }));
+        let revision = state.volume(volume).unwrap().snapshot_revision;
+        let lost = SnapshotsApplied { revision, cuts: Vec::new(), absent: vec![snapshot], ..taken };
+        state.apply(Command::Snapshot(SnapshotCommand::Applied(lost)));
+        let reason = said(&state, NodeReportV1::default(), "snapshot-lost").unwrap();
+        assert_eq!(reason.object, "v-000-0");
+    }
+
+    #[test]
+    fn a_rollback_is_a_note_until_it_is_stuck() {
+        let (mut state, taken) = with_a_ready_snapshot();
+        let Reply::Volume(volume) =
+            state.apply(Command::Snapshot(SnapshotCommand::RollbackVolume(RollbackVolume {
+                volume: taken.volume,
+                snapshot: taken.cuts[0].snapshot,
+                seen_rollbacks: 0,
+                keep: None,
+                force: false,
+                skip_damaged: false,
+                at_ms: 0,
+            })))
+        else {
+            panic!("not a volume")
+        };
+        let notes = status(&status_report(state.clone())).notes;
+        let note = notes.iter().find(|note| note.code == "rolling-back" && note.object == "v-000");
+        assert!(note.unwrap().message.ends_with("to have a leader"), "{note:?}");
+        let stuck = |rewrite: RewriteReportV1, code| {
+            let rewrite = Some(RewriteReportV1 { number: volume.snapshot_revision, ..rewrite });
+            let (group_id, role_name) = (volume.part.group_id.0, "leader".to_owned());
+            let replicas =
+                vec![ReplicaReportV1 { group_id, role_name, rewrite, ..Default::default() }];
+            said(&state, NodeReportV1 { replicas, ..Default::default() }, code).unwrap().message
+        };
+        let damaged = RewriteReportV1 { damaged_offset: Some(8192), ..Default::default() };
+        let damaged = stuck(damaged, "rewrite-damaged");
+        assert!(damaged.contains("8192") && damaged.contains("--to v-000-0 --skip-damaged"));
+        let full = RewriteReportV1 { waits_for_space: true, ..Default::default() };
+        assert!(stuck(full, "rewrite-waits").contains("a pool is full"));
+    }
+
+    #[test]
+    fn a_full_pool_names_what_snapshots_hold() {
+        let state = with_snapshots(1, 1);
+        let held = |history_bytes| {
+            let replicas = vec![ReplicaReportV1 { history_bytes, ..Default::default() }];
+            said(&state, NodeReportV1 { replicas, ..Default::default() }, "pool-full")
+                .unwrap()
+                .message
+        };
+        assert!(!held(0).contains("snapshots hold"));
+        assert!(held(3 << 30).contains("snapshots hold 3 GiB"));
+    }
+
+    #[test]
+    fn a_deleted_source_is_not_counted_and_its_troubles_are_told() {
+        let (mut state, volume, clone) = with_a_clone();
+        state.apply(Command::Volume(VolumeCommand::Delete { volume }));
+        let counts = status(&status_report(state.clone())).counts.unwrap();
+        assert_eq!((counts.volumes, counts.snapshots, counts.promised_bytes), (1, 1, 1 << 20));
+
+        let (group_id, replica) = (clone.part.group_id.0, clone.replicas[0].0);
+        let report =
+            ReplicaReportV1 { group_id, replica, base_missing: true, ..Default::default() };
+        let report = NodeReportV1 { replicas: vec![report], ..Default::default() };
+        let missing = said(&state, report.clone(), "base-missing").unwrap();
+        assert_eq!(missing.object, volume.to_string());
+        assert!(missing.message.contains("v-000 (deleted, "), "{}", missing.message);
+        let gone = said(&state, report, "volume-unavailable").unwrap();
+        assert_eq!(gone.object, volume.to_string());
+        assert!(gone.message.contains("is deleted, and stays for"), "{}", gone.message);
+    }
+
+    #[test]
+    fn a_clone_of_a_damaged_map_is_not_promised_a_rebuild() {
+        let (state, source, clone) = with_a_clone();
+        let of = |volume: &Volume| ReplicaReportV1 {
+            group_id: volume.part.group_id.0,
+            replica: volume.replicas[0].0,
+            role_name: "leader".to_owned(),
+            ..Default::default()
+        };
+        let replicas = vec![
+            ReplicaReportV1 { map_lost: true, ..of(state.volume(source).unwrap()) },
+            ReplicaReportV1 { base_missing: true, ..of(&clone) },
+        ];
+        let report = NodeReportV1 { replicas, ..Default::default() };
+        assert_eq!(said(&state, report.clone(), "base-missing"), None);
+        let damaged = said(&state, report, "map-damaged").unwrap().message;
+        assert!(damaged.contains("no other copy"), "{damaged}");
+    }
+
+    #[test]
+    fn a_clone_that_keeps_a_deleted_snapshot_on_a_tight_pool_is_named() {
+        let (mut state, _, clone) = with_a_clone();
+        let note_at = |state: &mut ClusterState, used_bytes| {
+            let pool = PoolId::from_bytes([1; 16]);
+            let space = PoolSpace { capacity_bytes: 100 << 20, used_bytes };
+            state.apply(Command::Pool(PoolCommand::Report { pool, space, state: PoolState::Ok }));
+            let notes = status(&status_report(state.clone())).notes;
+            notes.into_iter().find(|note| note.code == "source-kept")
+        };
+        let mut creating = state.clone();
+        state.apply(Command::Replica(ReplicaCommand::Ready { replica: clone.replicas[0] }));
+        state
+            .apply(Command::Replica(ReplicaCommand::GroupFormed { group_id: clone.part.group_id }));
+        assert_eq!(note_at(&mut state, 90 << 20), None, "the snapshot is still listed");
+        let snapshot = clone.base().unwrap().snapshot;
+        state.apply(Command::Snapshot(SnapshotCommand::Delete { snapshot, force: false }));
+        creating.apply(Command::Snapshot(SnapshotCommand::Delete { snapshot, force: false }));
+        assert_eq!(note_at(&mut creating, 10 << 20), None);
+        assert_eq!(note_at(&mut state, 10 << 20), None);
+        let note = note_at(&mut state, 90 << 20).unwrap();
+        assert!(note.message.contains("`ballastctl volume flatten clone`"), "{}", note.message);
+    }
+}

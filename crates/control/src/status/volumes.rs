@@ -1,0 +1,407 @@
+//! What is wrong with volumes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ballast_api::v1 as api;
+use ballast_block::NodeId;
+use ballast_block::show::show_seconds;
+use ballast_cluster::health::{Redundancy, Role};
+use ballast_cluster::{Replica, ReplicaState, Volume};
+use ballast_node::groups::ReplicaReportV1;
+
+use super::pools::too_small;
+use super::{doubts, reason};
+use crate::report::{StatusReport, count};
+use ballast_cluster::volumes::handle;
+
+/// How long a write must wait for space to be reported. Shorter waits are normal in a busy pool.
+const WAITS_MIN: Duration = Duration::from_secs(5);
+
+/// The code of the reason for a volume without a leader.
+pub const UNAVAILABLE: &str = "volume-unavailable";
+
+const DIVERGED: &str = "it has diverged, with acknowledged writes that the volume has lost: export it \
+    if you need them, then move it or replace its pool (docs/guide/trouble.md)";
+
+/// Adds the status reasons for every volume.
+pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    for volume in status_report.state.volumes() {
+        let why = match volume.trashed {
+            Some(_) => Some("is in the trash"),
+            None => volume.headless.then_some("is deleted, and stays for its snapshots and clones"),
+        };
+        for mut reason in of_one(status_report, volume) {
+            reason.message.extend(why.map(|why| format!(" (it is {}, which {why})", volume.name)));
+            reasons.push(reason);
+        }
+    }
+}
+
+/// The status reasons for one volume.
+pub fn of_one(status_report: &StatusReport, volume: &Volume) -> Vec<api::HealthReason> {
+    let (name, mut reasons) = (&handle(volume), Vec::new());
+    match status_report.redundancy(volume) {
+        Redundancy::Unavailable => {
+            reasons.extend(doubts::of_group(status_report, volume.part.group_id, Some(name)));
+            reasons.extend(doubts::of_survivor(status_report, volume.part.group_id, name));
+            let message = unavailable(status_report, volume);
+            reasons.push(reason(api::ClusterHealth::Unavailable, UNAVAILABLE, name, message));
+        }
+        Redundancy::Degraded => reasons.push(reason(
+            api::ClusterHealth::Degraded,
+            "volume-degraded",
+            name,
+            degraded(status_report, volume),
+        )),
+        // Without a quorum, this node may not have learnt that a new volume became ready.
+        Redundancy::Unknown => {
+            reasons.extend(doubts::of_group(status_report, volume.part.group_id, Some(name)));
+        }
+        Redundancy::Ok => {}
+    }
+    for add in [stalled, map_unreadable, map_damaged, waiting, scrubbed] {
+        add(status_report, volume, &mut reasons);
+    }
+    reasons
+}
+
+/// Describes a volume's missing or lagging replicas and their progress.
+fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
+    let mut nodes = BTreeSet::new();
+    if let Some(second) = status_report.counted(volume).find(|replica| !nodes.insert(replica.node))
+    {
+        let (name, on) = (handle(volume), status_report.name_of(second.node));
+        return format!("volume {name} has two replicas on {on}: see `ballastctl plan`");
+    }
+    let describe = |replica: &Replica| {
+        let how = match (status_report.rebuild(replica), status_report.node_report(replica.node)) {
+            _ if status_report.report(replica).is_some_and(|report| report.diverged) => "has diverged".to_owned(),
+            _ if status_report.report(replica).is_some_and(|report| report.outvoted) => {
+                "has blocks that the others contradict, and does not lead".to_owned()
+            }
+            _ if stall(status_report, replica).is_some() => "is behind, and gets no further".to_owned(),
+            (Some(rebuild), _) => format!("is being rebuilt: {rebuild}"),
+            _ if replica.state == ReplicaState::Lost => "is lost with its pool".to_owned(),
+            (None, None) => "is away, and catches up by itself when its node is back".to_owned(),
+            (None, Some(_)) if status_report.report(replica).is_none() => "does not run".to_owned(),
+            _ if status_report.report(replica).is_some_and(|report| report.map_lost) => {
+                "has a damaged extent map".to_owned()
+            }
+            _ if rests_on_damaged_map(status_report, volume, replica.node) => {
+                "rests on a replica with a damaged extent map, and reads of the lost blocks fail there".to_owned()
+            }
+            _ if status_report.report(replica).is_some_and(|report| report.base_missing) => {
+                "waits for the replica of its source there".to_owned()
+            }
+            _ if volume.part.is_switching() => "does not count while the volume switches to other replicas".to_owned(),
+            _ if volume.replicas.len() == 1 => "is the only copy, and is not whole: see its node's log".to_owned(),
+            (None, Some(_)) => "is behind, and catches up by itself".to_owned(),
+        };
+        format!("its replica on {} {how}", status_report.name_of(replica.node))
+    };
+    let lacking = status_report.counted(volume).filter(|replica| !status_report.is_good(replica));
+    let mut parts: Vec<String> = lacking.map(describe).collect();
+    let (has, wanted) = (count(status_report.counted(volume).count()), volume.replica_count);
+    if has < wanted {
+        parts.push(format!(
+            "it has {has} of {wanted} replicas, and gets the others when nodes with a lost pool have a new one"
+        ));
+    }
+    format!("volume {}: {}", handle(volume), parts.join("; "))
+}
+
+/// What keeps a volume from being used.
+fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
+    let all: Vec<&Replica> = status_report.counted(volume).collect();
+    let lost = all.iter().filter(|replica| replica.state == ReplicaState::Lost).count();
+    let name = &handle(volume);
+    if status_report.is_locked(volume) {
+        return format!(
+            "volume {name} is encrypted, and no replica that answers has its key or that of its \
+             source: its hosts wait until one has (`ballastctl key status`)"
+        );
+    }
+    let in_doubt = status_report.doubt(volume.part.group_id).map(|_| "write-in-doubt");
+    let awaits = status_report.awaited_survivor(volume.part.group_id).map(|_| "survivor-awaited");
+    let is_unloaded = unloaded(status_report, volume).next().map(|_| "map-unreadable");
+    if let Some(code) = in_doubt.or(awaits).or(is_unloaded) {
+        return format!("volume {name} has no leader, and hosts wait: do what `{code}` says");
+    }
+    if volume.part.is_switching() {
+        return unavailable_in_switch(status_report, volume);
+    }
+    if lost == all.len() {
+        let what = if volume.headless { "its snapshots and clones" } else { "the volume" };
+        return format!(
+            "all replicas of volume {name} are lost for good: what can be read of the disks that held them \
+             `ballast-inspect export` gives (docs/guide/last-copy.md); delete {what} when it is not needed any more"
+        );
+    }
+    if lost * 2 >= all.len() {
+        return format!(
+            "{lost} of {} replicas of volume {name} are lost for good, and hosts wait: recover it from what is left \
+             with `ballastd recover` (docs/guide/recover.md), and delete nothing",
+            all.len()
+        );
+    }
+    let is_filling = |replica: &&&Replica| {
+        status_report.report(replica).is_some_and(|report| report.role() == Role::Learner)
+    };
+    let filling = all.iter().filter(is_filling).count();
+    let away = all.iter().filter(|replica| status_report.report(replica).is_none());
+    let away: Vec<&str> = away.map(|replica| status_report.name_of(replica.node)).collect();
+    if status_report.needs_stalled_voter(volume) {
+        let start = away.iter().map(|node| format!("start {node}, or ")).collect::<String>();
+        return format!(
+            "volume {name} has a majority only with a stalled replica, and hosts wait: {start}do what \
+             `rebuild-stalled` says"
+        );
+    }
+    if let Some(why) = lacks_voters(status_report, volume).filter(|_| away.is_empty()) {
+        return format!(
+            "volume {name} can't elect a leader, and hosts wait: {why}. Recover it from what is left with \
+             `ballastd recover` (docs/guide/recover.md), and delete nothing"
+        );
+    }
+    without_leader(name, all.len(), filling, &away)
+}
+
+/// Why a volume with `all` replicas has no leader, given the learners and the silent nodes.
+fn without_leader(name: &str, all: usize, filling: usize, away: &[&str]) -> String {
+    let answer = all - away.len();
+    match answer * 2 > all {
+        true if (answer - filling) * 2 <= all && !away.is_empty() => format!(
+            "{answer} of {all} replicas of volume {name} answer, {filling} of them not filled yet, and hosts wait: start {}, \
+             or see docs/guide/recover.md",
+            away.join(" and ")
+        ),
+        true => format!(
+            "volume {name} has no leader although {answer} of its {all} replicas answer, and hosts wait: one is being \
+             chosen, which takes some seconds; if it lasts, check the network between their nodes, and see \
+             docs/guide/recover.md"
+        ),
+        false => format!(
+            "{answer} of {all} replicas of volume {name} answer, and hosts wait: start {}, or check the network to \
+             them",
+            away.join(" and ")
+        ),
+    }
+}
+
+/// A switch needs a majority of the old replicas and one of the new.
+fn unavailable_in_switch(status_report: &StatusReport, volume: &Volume) -> String {
+    let members = status_report.with_joining(volume);
+    let away = members.filter(|replica| status_report.report(replica).is_none());
+    let away: Vec<&str> = away.map(|replica| status_report.name_of(replica.node)).collect();
+    let remedy = match away.is_empty() {
+        true => "one is being chosen, which takes some seconds".to_owned(),
+        false => format!("start {}, or see docs/guide/recover.md", away.join(" and ")),
+    };
+    let name = handle(volume);
+    format!(
+        "volume {name} has no leader while it switches to other replicas, and hosts wait: {remedy}"
+    )
+}
+
+/// Why a volume's replicas can't form a majority although all of them answer.
+fn lacks_voters(status_report: &StatusReport, volume: &Volume) -> Option<&'static str> {
+    let kept = status_report.counted(volume);
+    let kept = kept.filter(|replica| replica.state != ReplicaState::Lost);
+    let live: Vec<&ReplicaReportV1> =
+        kept.filter_map(|replica| status_report.report(replica)).collect();
+    let newest = live.iter().max_by_key(|report| report.last_index)?;
+    let is_left = |id: &&u64| live.iter().any(|report| report.replica == **id);
+    let (voters, left) = (newest.voters.len(), newest.voters.iter().filter(is_left).count());
+    let filled = live.iter().filter(|report| report.role() != Role::Learner).count();
+    // In a change of members the voters are those of both sets, which tell nothing of a majority.
+    let are_gone = voters == volume.replica_count as usize && left * 2 <= voters;
+    if are_gone || newest.last_index > 0 && filled * 2 <= live.len() && left < voters {
+        return Some(
+            "most of its voters were lost with their pools before the new replicas were filled",
+        );
+    }
+    let has_lost_log =
+        live.len() == 1 && newest.suspect && !newest.map_lost && !newest.base_missing;
+    has_lost_log.then_some("its only copy has lost a part of its log")
+}
+
+/// Why a replica that is behind gets no further, and what to do.
+fn stall(status_report: &StatusReport, replica: &Replica) -> Option<String> {
+    let live = status_report.report(replica).filter(|_| status_report.is_stalled(replica))?;
+    let stall = status_report.rebuild(replica).and_then(|rebuild| rebuild.stall);
+    let still = status_report.standing_still.get(&replica.id);
+    let still = still.map(|lasts| format!("no progress for {}", show_seconds(lasts.as_secs())));
+    let what = stall.map(|stall| stall.to_string()).or(still);
+    let space = "its pool has no space for it: delete or trim volumes there, or enlarge or replace the pool";
+    match (what, live.cramped) {
+        _ if live.diverged => Some(DIVERGED.to_owned()),
+        (_, true) => Some(space.to_owned()),
+        (Some(what), false) => Some(format!(
+            "{what}; see the logs of that node and of the leader, its disk, and whether large packets pass \
+             between them (MTU)"
+        )),
+        (None, false) => None,
+    }
+}
+
+/// Reports the replicas that are behind and get no further.
+fn stalled(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
+    let describe = |replica: &Replica| {
+        Some(format!(
+            "on {}: {}",
+            status_report.name_of(replica.node),
+            stall(status_report, replica)?
+        ))
+    };
+    let parts: Vec<_> = status_report.counted(volume).filter_map(describe).collect();
+    if !parts.is_empty() {
+        let name = &handle(volume);
+        let message = format!("the rebuild of volume {name} is stalled {}", parts.join("; and "));
+        reasons.push(reason(api::ClusterHealth::Degraded, "rebuild-stalled", name, message));
+    }
+}
+
+/// Whether a clone reads through a replica on `node` whose extent map has lost blocks.
+pub fn rests_on_damaged_map(status_report: &StatusReport, clone: &Volume, node: NodeId) -> bool {
+    let below = |volume: &&Volume| status_report.state.volume(volume.base()?.volume);
+    let sources = std::iter::successors(below(&clone), below);
+    let replicas = sources.flat_map(|source| status_report.counted(source));
+    let mut here = replicas.filter(|replica| replica.node == node);
+    here.any(|replica| status_report.report(replica).is_some_and(|live| live.map_lost))
+}
+
+/// Whether each replica of a volume has lost a part of its extent map, or rests on one that has.
+pub fn all_maps_are_damaged(status_report: &StatusReport, volume: &Volume) -> bool {
+    let replicas = status_report.counted(volume);
+    let mut kept = replicas.filter(|replica| replica.state != ReplicaState::Lost).peekable();
+    let is_damaged = |replica: &Replica| {
+        status_report.report(replica).is_some_and(|live| live.map_lost)
+            || rests_on_damaged_map(status_report, volume, replica.node)
+    };
+    kept.peek().is_some() && kept.all(is_damaged)
+}
+
+/// The replicas that do not run because their extent maps can't be loaded.
+fn unloaded<'a>(seen: &'a StatusReport, volume: &'a Volume) -> impl Iterator<Item = &'a Replica> {
+    seen.counted(volume).filter(|replica| {
+        let report = seen.shard_report(seen.state.place_of(replica));
+        report.is_some_and(|report| report.unloaded.contains(&volume.part.group_id.0))
+    })
+}
+
+fn map_unreadable(seen: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
+    for replica in unloaded(seen, volume) {
+        let (name, on) = (&handle(volume), seen.name_of(replica.node));
+        let message = format!(
+            "the replica of volume {name} on {on} waits, because a page of its extent map gives an \
+             I/O error: check the disk and its cable, and start the nodes of any other replicas. \
+             If neither helps, `ballastctl pool accept-loss --node {on} --reason TEXT` goes on \
+             without the blocks of that page"
+        );
+        reasons.push(reason(api::ClusterHealth::Degraded, "map-unreadable", name, message));
+    }
+}
+
+/// Reports the replicas whose extent maps have lost blocks.
+fn map_damaged(
+    status_report: &StatusReport,
+    volume: &Volume,
+    reasons: &mut Vec<api::HealthReason>,
+) {
+    let kept = status_report.counted(volume);
+    let kept = kept.filter(|replica| replica.state != ReplicaState::Lost);
+    let (damaged, others): (Vec<&Replica>, Vec<&Replica>) =
+        kept.partition(|replica| status_report.report(replica).is_some_and(|live| live.map_lost));
+    if damaged.is_empty() {
+        return;
+    }
+    let nodes = |replicas: &[&Replica]| {
+        replicas
+            .iter()
+            .map(|replica| status_report.name_of(replica.node))
+            .collect::<Vec<_>>()
+            .join(" and ")
+    };
+    let lost = "`ballastctl volume verify` and `snapshot verify` tell what is affected. Write the \
+                volume's lost blocks anew or restore it, and delete such snapshots; \
+                `ballast-inspect export` names the blocks and saves the rest (docs/guide/scrub.md)";
+    let remedy = if others.iter().any(|replica| status_report.in_sync(replica)) {
+        "they are fetched from another replica; check the disk".to_owned()
+    } else if !others.is_empty() {
+        format!("they may be on {}: keep all nodes running, and replace no pool", nodes(&others))
+    } else if damaged.len() > 1 {
+        format!("the replicas fetch them from each other. If this lasts, none has them: {lost}")
+    } else {
+        format!("there is no other copy, so reads of them fail, also in its clones: {lost}")
+    };
+    let (name, on) = (&handle(volume), nodes(&damaged));
+    let message = format!("the extent map of volume {name} on {on} has lost blocks: {remedy}");
+    reasons.push(reason(api::ClusterHealth::Degraded, "map-damaged", name, message));
+}
+
+/// Reports a volume whose writes are stalled for lack of space.
+fn waiting(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
+    let replicas = status_report.counted(volume);
+    let waits =
+        replicas.filter_map(|replica| status_report.report(replica)).map(|report| report.waits_ms);
+    let waits = Duration::from_millis(waits.max().unwrap_or_default());
+    if waits < WAITS_MIN {
+        return;
+    }
+    let (name, waits) = (&handle(volume), waits.as_secs());
+    let mut replicas = status_report.counted(volume);
+    let is_too_small = |replica: &&Replica| {
+        let pool =
+            status_report.state.pool(replica.pool).filter(|_| replica.state != ReplicaState::Lost);
+        pool.is_some_and(|pool| too_small(status_report, pool).is_some())
+    };
+    // A stopped node holds no write back, provided that the others are a majority.
+    let can_be_missed = |replica: &&Replica| {
+        status_report.in_sync_without(volume, replica.pool) * 2 > volume.replica_count as usize
+    };
+    let remedy = match replicas.find(is_too_small).filter(can_be_missed) {
+        Some(it) => format!("stop {}, whose pool is too small", status_report.name_of(it.node)),
+        None => "delete or trim (`ballastctl pool list` says where)".to_owned(),
+    };
+    let message = format!(
+        "writes of volume {name} have been waiting for space in a pool for {waits} s (pods wait on, other \
+         clients may be refused in the end): {remedy}"
+    );
+    reasons.push(reason(api::ClusterHealth::Unavailable, "writes-wait", name, message));
+}
+
+/// Reports differing or unrepaired blocks found by scrubbing or reading a volume.
+fn scrubbed(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
+    let name = &handle(volume);
+    let replicas = status_report.counted(volume);
+    let found = replicas.filter_map(|replica| status_report.report(replica));
+    let found = found.map(|report| (report.differing, report.unrepaired));
+    let (differing, unrepaired) =
+        found.fold((0, 0), |all, one| (all.0.max(one.0), all.1.max(one.1)));
+    let mut add = |code: &str, message: String| {
+        reasons.push(reason(api::ClusterHealth::Degraded, code, name, message));
+    };
+    if differing > 0 {
+        add(
+            "replicas-differ",
+            format!(
+                "replicas of volume {name} hold {differing} blocks otherwise than others: keep their pools, and see `ballastctl volume verify {name}`"
+            ),
+        );
+    }
+    if unrepaired > 0 {
+        let mut replicas = status_report.counted(volume);
+        let remedy = match replicas.all(|replica| status_report.report(replica).is_some()) {
+            true => {
+                "no replica has them, so reads of them fail, also in snapshots and clones: \
+                     `ballastctl volume verify` names them. If the volume can't read them, write them \
+                     anew or restore it; if it can, only snapshots have them: delete those"
+            }
+            false => "no other replica that answers has them: start the nodes that are down",
+        };
+        let message =
+            format!("volume {name} has damaged blocks on a disk ({unrepaired}), and {remedy}");
+        add("blocks-damaged", message);
+    }
+}
