@@ -10,8 +10,8 @@ use std::path::Path;
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=proto");
-    let services =
-        ["admin", "backups", "snapshot_groups", "survey"].map(|name| format!("ballast/v1/{name}.proto"));
+    let services = ["admin", "backups", "snapshot_groups", "survey"]
+        .map(|name| format!("ballast/v1/{name}.proto"));
     let files = protox::compile(services, ["proto"])?;
     let mut code = String::new();
     calls::generate(&files, &mut code)?;

@@ -19,9 +19,6 @@ pub const READ_CACHE_BYTES_MAX: usize = 1 << 40;
 /// commonly scrubbed monthly.
 pub const SCRUB_DAYS: u64 = 28;
 
-/// Length of the type of a file system in a volume's record of what it holds, in bytes: `ext4`.
-pub const FS_TYPE_BYTES_MAX: usize = 32;
-
 /// A request to the administration interface, in bytes: the largest holds a few names.
 pub const ADMIN_REQUEST_BYTES_MAX: usize = 64 << 10;
 

@@ -199,7 +199,7 @@ fn start_shards(
         let recorder = metrics.of_shard(wiring.shard());
         let joining = joining.clone();
         let node_id = async move { joining.until_known().await };
-shard::start(config, wiring, recorder, node_id, settings.overcommit_percent)
+        shard::start(config, wiring, recorder, node_id, settings.overcommit_percent)
     };
     settings.shards.into_iter().zip(wirings).map(start).collect()
 }

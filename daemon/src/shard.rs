@@ -143,7 +143,7 @@ pub fn start(
     wiring: ShardWiring,
     recorder: impl metrics::Recorder + Send + 'static,
     node_id: impl Future<Output = NodeId> + Send + 'static,
-overcommit_percent: Option<u64>,
+    overcommit_percent: Option<u64>,
 ) -> Result<Shard, DaemonError> {
     let id = wiring.shard();
     let (jobs, queue) = mpsc::channel(SHARD_JOBS_MAX);
@@ -180,7 +180,7 @@ struct ShardRun {
     queue: mpsc::Receiver<Job>,
     tell: watch::Sender<Condition>,
     stopping: watch::Receiver<bool>,
-overcommit_percent: Option<u64>,
+    overcommit_percent: Option<u64>,
 }
 
 impl ShardRun {

@@ -61,7 +61,7 @@ pub fn leased(volumes: u32, leases: u32) -> ClusterState {
         else {
             panic!("not a volume")
         };
-        state.apply(Command::Replica(ReplicaCommand::GroupFormed { group_id: made.group_id }));
+        state.apply(Command::Replica(ReplicaCommand::GroupFormed { group_id: made.part.group_id }));
         for host in 0..leases {
             let (host, mode) = (format!("host-{host}"), LeaseMode::Readers);
             let (read_only, force, reason, at_ms) = (true, false, String::new(), 0);

@@ -222,7 +222,7 @@ pub async fn rewrap(control: &Control, volumes: Vec<VolumeId>) -> Result<()> {
         control.read_barrier().await?;
         let are_idle = |state: &ClusterState| volumes.iter().all(|id| has_reported(state, *id));
         control.until(LOGGED_MAX, are_idle).await;
-        Ok::<_>(())
+        Ok::<_, Error>(())
     };
     // The command skips a volume that is busy with snapshots, whose leader may be past its keys.
     until_idle().await?;
@@ -261,7 +261,7 @@ pub async fn rekey(control: &Control, volume: &str, key: Option<&str>) -> Result
             .is_some_and(|key| key.is_missing)
     };
     let nodes = Vec::from_iter(
-        seen.state.members_of(known.group_id).filter(lacks).map(|replica| replica.node),
+        seen.state.members_of(known.part.group_id).filter(lacks).map(|replica| replica.node),
     );
     if let Some(said) = report.key.as_ref().filter(|_| !nodes.is_empty()) {
         return Err(KeyCallError::KeyMissing { key: said.key.id(), nodes }.into());

@@ -12,7 +12,9 @@ use ballast_cluster::{
     AcquireLease, Coded, Command, Lease, LeaseMode, LeaseOwner, Volume, VolumePhase,
 };
 use ballast_env::planted::PlantedBug;
-use ballast_node::content::{Author, Content, ContentReply, FS_TYPE_BYTES_MAX};
+use ballast_node::content::{Author, Content};
+use ballast_node::groups::ContentReply;
+
 use ballast_node::security::Caller;
 use ballast_secure::Role;
 
@@ -29,6 +31,9 @@ const POLL: Duration = Duration::from_millis(5);
 /// Longest wait for the volume's group to commit the end of a lease. Timing out is safe: the group
 /// can install a later lease only together with the end of this one.
 const RELEASED_MAX: Duration = Duration::from_secs(3);
+
+/// Length of the type of a file system in a volume's record of what it holds, in bytes: `ext4`.
+const FS_TYPE_BYTES_MAX: usize = 32;
 
 /// The lease was granted but ended before the reply: another host took it, or it was released.
 #[derive(Debug, thiserror::Error, Coded)]

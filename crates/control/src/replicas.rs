@@ -10,17 +10,18 @@ use std::time::Duration;
 use ballast_api::v1::change_replicas_request::Wish as Asked;
 use ballast_api::{rpc, v1 as api};
 use ballast_block::VolumeId;
+use ballast_cluster::health::Role as RaftRole;
 use ballast_cluster::health::{Observation, check_replicas};
 use ballast_cluster::planner::changes::{self, Observed, Wish};
 use ballast_cluster::replicas::{
-    Cause, Motive, ReplicaError, Stage, Step, source_of, verifies_reductions,
+    Cause, Motive, ReplicaError, Step, source_of, verifies_reductions,
 };
 use ballast_cluster::volumes::{Modification, VolumeError, handle};
 use ballast_cluster::{ClusterState, Code, Command, Error, Replica, ReplicaState, Volume};
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 use ballast_node::controller::{Controller, Requeue, SAFETY_PASS, Schedule};
-use ballast_node::groups::{Cover, ReplicaReportV1, Role as RaftRole};
+use ballast_node::groups::{Cover, ReplicaReportV1};
 use ballast_secure::Role;
 
 use crate::control::{Control, READY_MAX, find_node, given};
@@ -183,7 +184,8 @@ impl Control {
         let changed = self.take_step(id, plan).await?;
         if let Wish::Count(count) = wish {
             // Sources first, because no clone's goal may be above its source's.
-            for clone in clones_up_to(&self.state().clone(), id, changed.id).into_iter().rev() {
+            let clones = clones_up_to(&self.state(), id, changed.id);
+            for clone in clones.into_iter().rev() {
                 self.take_step(clone, async |clone| {
                     Ok((Some(set_goal(&self.state(), clone.id, count)), clone))
                 })
@@ -258,9 +260,9 @@ fn plan_up(
     // A source that has enough replicas is not what is missing, and must not lose any.
     let would_help = |source: &&Volume| match wish {
         Wish::Count(count) => source.replica_count < count,
-        Wish::Move { from, .. } => seen.counted(&source.part).any(|replica| replica.node == from),
+        Wish::Move { from, .. } => seen.counted(source).any(|replica| replica.node == from),
         Wish::Place { from, .. } => {
-            seen.counted(&source.part).any(|replica| state.place_of(replica) == from)
+            seen.counted(source).any(|replica| state.place_of(replica) == from)
         }
     };
     let command = match (changes::plan(state, volume, wish, &observed), wish) {

@@ -9,12 +9,13 @@ use std::time::Duration;
 use ballast_api::{rpc, v1 as api};
 use ballast_block::limits::BASES_MAX;
 use ballast_block::{NodeId, SnapshotId, VolumeId};
+use ballast_cluster::health::Role as RaftRole;
 use ballast_cluster::limits::REWRITE_POOL_PERCENT_MAX;
 use ballast_cluster::snapshots::SnapshotCommand;
 use ballast_cluster::{
     ClusterState, Coded, Command, FlattenVolume, Replica, RollbackVolume, Volume,
 };
-use ballast_node::groups::{Cover, Role as RaftRole, check_room_beside, running_beside};
+use ballast_node::groups::{Cover, check_room_beside, running_beside};
 use ballast_secure::Role;
 
 use crate::control::Control;

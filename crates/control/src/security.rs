@@ -16,7 +16,7 @@ use crate::control::Control;
 use crate::error::{Result, invalid};
 use crate::report::StatusReport;
 use crate::server::{ADMINS, Audit, Context, HOSTS, Handler, Needs, READERS};
-use crate::status::keys::nvme_key_missing;
+use crate::status::security::nvme_key_missing;
 use crate::status::security::{obstacles, report_of};
 
 #[derive(Debug, thiserror::Error, Coded)]

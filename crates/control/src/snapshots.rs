@@ -507,7 +507,7 @@ impl Control {
         if known.snapshots.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let bytes = self.groups.snapshot_bytes(known.group_id).await;
+        let bytes = self.groups.snapshot_bytes(known.part.group_id).await;
         bytes.map_err(|reasons| Error::from(RequestError::NoReadableReplica(known.name, reasons)))
     }
 
@@ -558,6 +558,7 @@ fn source_to_clone(state: &ClusterState, asked: &NamedSource, name: &str) -> Res
 #[cfg(test)]
 mod tests {
     use ballast_cluster::Command;
+    use ballast_cluster::volumes::VolumeCommand;
 
     use super::*;
     use crate::fixtures::with_snapshots;

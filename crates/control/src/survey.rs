@@ -12,7 +12,7 @@ use crate::error::{Result, invalid};
 use crate::planner::plan_for;
 use crate::report::{StatusReport, count};
 use crate::server::{CONTROLLERS, Context, Handler, Needs, READERS};
-use crate::status::{Watcher, conditions};
+use crate::status::Watcher;
 
 impl Handler for rpc::GetSurvey {
     const ROLES: &[Role] = READERS;

@@ -8,7 +8,7 @@ use ballast_api::{rpc, v1 as api};
 use ballast_block::VolumeId;
 use ballast_block::attributes::Attribute;
 use ballast_cluster::trash::{self, Elapsed, TrashCommand, TrashError};
-use ballast_cluster::{ClusterState, Command, Error, Volume};
+use ballast_cluster::{ClusterState, Command, Volume};
 use ballast_node::controller::{Controller, Requeue, Schedule};
 use ballast_node::groups::Cover;
 use ballast_secure::Role;
@@ -116,7 +116,7 @@ impl Control {
                         && volume.name != name_or_id
                         && name.is_none_or(|name| name == volume.name)
                 };
-                return self.find_volume(name_or_id).ok().filter(is_restored).ok_or(error.into());
+                return self.find_volume(name_or_id).ok().filter(is_restored).ok_or(error);
             }
         };
         self.propose_about_volume(&Command::Trash(restore)).await
@@ -127,9 +127,7 @@ impl Control {
         self.read_barrier().await?;
         let found = trash::find(&self.state(), name_or_id)
             .map(|(volume, trashed)| (volume.id, trashed.deleted_at));
-        let Some((volume, deleted_at)) =
-            unless(TrashError::NOT_IN_TRASH, found.map_err(Error::from))?
-        else {
+        let Some((volume, deleted_at)) = unless(TrashError::NOT_IN_TRASH, found)? else {
             return Ok(None);
         };
         self.decide(Command::Trash(TrashCommand::Purge { volume, deleted_at })).await?;

@@ -10,17 +10,16 @@ use ballast_block::attributes::{self, Attribute, AttributeError, Attributes, Rat
 use ballast_block::show::show_size;
 use ballast_block::{DiskClass, NodeId, NodeShard, VolumeId};
 use ballast_cluster::backups::{BackupError, Series};
-use ballast_cluster::health::{Role, check_growth, check_new, check_replicas};
+use ballast_cluster::health::{Role as RaftRole, check_growth, check_new, check_replicas};
 use ballast_cluster::replicas::Stage;
-use ballast_cluster::stops::{self, StopCommand};
-use ballast_cluster::trash::{self, TrashCommand};
+use ballast_cluster::stops::StopCommand;
 use ballast_cluster::volumes::{Claim, Goal, Modification, ModifyVolume, Profile, VolumeCommand};
 use ballast_cluster::{
     ClusterState, Code, Coded, Command, CreateVolume, Error, Lease, LeaseMode, Replica,
     ReplicaState, Volume, VolumePhase, pools, readers,
 };
 use ballast_env::clock::timeout;
-use ballast_node::groups::{Cover, MoveLeaderV1, Moved, Role as RaftRole};
+use ballast_node::groups::{Cover, MoveLeaderV1, Moved};
 use ballast_node::peers::redirect::Redirect;
 
 use crate::control::{Control, READY_MAX, find_node, find_snapshot, given, optional_request_id};
@@ -31,12 +30,13 @@ use crate::report::StatusReport;
 use crate::report::ancestry::{
     Clones, api_origin, api_progress, api_rollback, listed, shared_bytes,
 };
-use crate::rewrites::OpenForWriting;
+use crate::report::count;
 use crate::server::{
     ADMINS, ALL_BUT_WORKERS, Audit, CONTROLLERS, CONTROLLERS_AND_HOSTS, Context, Handler, Needs,
     READERS,
 };
 use crate::status::conditions;
+use ballast_secure::Role;
 
 /// Replicas of a volume when the request names no number.
 pub(crate) const REPLICAS_DEFAULT: u32 = 3;
@@ -301,7 +301,7 @@ impl Handler for rpc::GetVolume {
         let report = cx.report(cover).await;
         let volume = report.state.find_any_volume(name).filter(|volume| volume.id == found.id);
         let volume = volume.ok_or_else(|| volume_unknown(name))?;
-        let replicas = Vec::from_iter(report.with_joining(&volume.part));
+        let replicas = Vec::from_iter(report.with_joining(volume));
         let writers =
             report.leader(volume.part.group_id).into_iter().flat_map(|(_, leader)| &leader.writers);
         let writers = Vec::from_iter(
@@ -504,9 +504,12 @@ impl Handler for rpc::DeleteVolume {
         let (id, origin) = (volume.id, api_origin(&cx.state(), &volume));
         let is_copy = origin.is_some_and(|origin| is_replay_copy(&volume.name, &origin.volume_id));
         cx.near(id, async move |control: &Control| control.check_deletable(&volume).await).await?;
-        let Some(deleted) = cx.delete_volume(&id.to_string()).await? else {
+        if unless(LookupError::VOLUME_NOT_FOUND, cx.look_up_volume(&id.to_string()).await)?
+            .is_none()
+        {
             return Ok(Default::default());
-        };
+        }
+        let deleted = cx.delete_volume(&id.to_string()).await?;
         // Nobody misses a replay copy, and it would hold its source's old blocks.
         if is_copy && cx.state().volume(id).is_some_and(|volume| volume.trashed.is_some()) {
             cx.purge_volume(&id.to_string()).await?;
@@ -535,13 +538,13 @@ impl Control {
         }
     }
 
-    /// Deletes a volume, and returns whether this request has begun that; `None` if there is no
-    /// such volume. Its snapshots and clones stay usable.
-    pub async fn delete_volume(&self, name_or_id: &str) -> Result<Option<bool>> {
+    /// Deletes a volume, and returns whether this request has begun that. A missing volume is no
+    /// error. Its snapshots and clones stay usable.
+    pub async fn delete_volume(&self, name_or_id: &str) -> Result<bool> {
         let found = unless(LookupError::VOLUME_NOT_FOUND, self.look_up_volume(name_or_id).await)?;
-        let Some(volume) = found else { return Ok(None) };
+        let Some(volume) = found else { return Ok(false) };
         self.decide(Command::Volume(VolumeCommand::Delete { volume: volume.id })).await?;
-        Ok(Some(volume.phase != VolumePhase::Deleting))
+        Ok(volume.phase != VolumePhase::Deleting)
     }
 }
 
@@ -608,7 +611,7 @@ impl Control {
             return Err(LookupError::NodeNotFound(node.to_string()).into());
         } else if !has_replica() {
             return cannot("it has no replica there; `ballastctl volume show` lists them");
-        } else if stops::in_maintenance(&self.state(), node) {
+        } else if ballast_cluster::nodes::in_maintenance(&self.state(), node) {
             return cannot("it is in maintenance");
         } else if pools::is_troubled(&self.state(), place) {
             return cannot("its disk is slow or failing; see `ballastctl status`");
@@ -708,7 +711,7 @@ impl StatusReport {
             VolumePhase::Ready if !volume.is_deleted() => api::VolumePhase::Ready,
             VolumePhase::Ready | VolumePhase::Deleting => api::VolumePhase::Deleting,
         };
-        let (counted, leader) = (self.measured_by(&volume.part), self.leader(volume.part.group_id));
+        let (counted, leader) = (self.measured_by(volume), self.leader(volume.part.group_id));
         let lease = |lease: &Lease| {
             let place = readers::replica_under(&self.state, volume, lease.epoch, None);
             api::Lease { reader_node: place.unwrap_or_default().node.0, ..api_lease(volume, lease) }

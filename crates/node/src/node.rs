@@ -28,10 +28,10 @@ use crate::offline::stand_in::open_or_stand_in;
 use crate::peers::identity::Identity;
 use crate::peers::inbound;
 use crate::peers::links::Handler;
+use crate::server;
 use crate::server::Server;
 use crate::shards::{HandOver, ShardRole, ShardWiring};
 use crate::upkeep::Upkeep;
-use crate::server;
 
 /// How often a stand-in looks whether it has caught up with the cluster group.
 const ACCEPTED_POLL: Duration = Duration::from_millis(100);

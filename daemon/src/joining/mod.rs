@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use ballast_block::{NodeId, ShardId};
 use ballast_env::linux::LinuxShard;
-use ballast_node::cluster::nodes::NodeError;
 use ballast_node::config::NodeConfig;
 use ballast_node::offline::join::{self, Grant, JoinError};
 use ballast_node::offline::trial::{Trial, try_start};

@@ -29,17 +29,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::v1 as api;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::key::DEFAULT_KEY;
 use ballast_block::{ClusterId, Epoch, Level, NodeId, ReplicaId, ShardId, VolumeId};
 use ballast_cluster::{LeaseMode, Volume};
+use ballast_control::Node;
 use ballast_env::network::Address;
 use ballast_node::Reads;
-use ballast_node::admin::LeaseAsk;
-use ballast_node::admin::keys::adopt;
 use ballast_node::config::LeasePolicy;
 use ballast_node::config::NodeConfig;
-use ballast_node::node::Node;
 use ballast_node::offline::recover::{self, Plan, RecoverError};
 use ballast_node::security::Security;
 use ballast_nvme_tcp::names;
@@ -47,6 +46,8 @@ use ballast_volume::volume_group::VolumeGroup;
 use futures_util::FutureExt;
 use tokio::sync::oneshot;
 
+use crate::admin::ByName;
+use crate::admin::lease_request;
 use crate::claim::Claim;
 use crate::cluster::Failure;
 use crate::env::SimEnv;
@@ -295,7 +296,7 @@ impl Ballast {
                 let node = this.running(first).expect("it was ready");
                 let bytes = sizes.volume_blocks * BLOCK_SIZE_U64;
                 if sizes.encrypted {
-                    adopt(node.admin(), DEFAULT_KEY).await.expect("all have it");
+                    node.control().adopt_key(DEFAULT_KEY).await.expect("all have it");
                 }
                 let made =
                     sizes.create_volume(&node, &volume_name(index), bytes, sizes.replicas).await;
@@ -412,9 +413,7 @@ impl Ballast {
         let (this, world, rng) = (self.clone(), world.clone(), world.rng("lessor", volume as u64));
         Rc::new(move |host: &str| {
             let through = this.any_node(&rng);
-            let (mode, by_force) = (LeaseMode::SingleNodeWriter, Some("it moves".to_owned()));
-            let (host, seen_revision) = (host.to_owned(), None);
-            let ask = LeaseAsk { host, mode, read_only: false, by_force, seen_revision };
+            let ask = lease_request(host, LeaseMode::SingleNodeWriter, true);
             this.clone().lease(world.clone(), through, volume, ask).boxed_local()
         })
     }
@@ -486,12 +485,12 @@ impl Ballast {
         world: World,
         through: NodeId,
         volume: usize,
-        ask: LeaseAsk,
+        ask: api::AcquireLeaseRequest,
     ) -> Option<Epoch> {
         let shard = self.shard_of(through, volume)?;
         let name = volume_name(volume);
         let taken = self.call(&world, through, shard, move |node| async move {
-            node.admin().acquire_lease(&name, ask).await
+            node.control().lease_named(&name, ask).await
         });
         taken.await?.ok().map(|(_, lease)| lease.epoch)
     }

@@ -4,6 +4,7 @@
 //! `node` and below unmodified, through [`env::SimEnv`]. Never inspects its private state where the
 //! bytes on a wire or a disk will do.
 
+pub mod admin;
 pub mod ballast;
 pub mod claim;
 pub mod cluster;

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use ballast_block::{BlockRange, NodeId};
 use ballast_cluster::limits::POOL_PARTNERS_MAX;
-use ballast_node::admin::READY_MAX;
+use ballast_control::Node;
+use ballast_control::control::READY_MAX;
 use ballast_node::groups::Cover;
-use ballast_node::node::Node;
 use futures_util::future::join_all;
 
+use crate::admin::volume_near;
 use crate::ballast::Sizes;
 use crate::machine::Crash;
 use crate::scene::{Scene, play};
@@ -60,8 +61,8 @@ async fn create(scene: &Scene, from: usize, to: usize) {
     for first in (from..to).step_by(AT_ONCE) {
         let some = async move |node: Node| {
             let one = async |number: usize| {
-                let (name, placing) = (format!("more-{number}"), Default::default());
-                let made = node.admin().create_volume_near(&name, 1 << 20, 3, placing, READY_MAX);
+                let request = volume_near(&format!("more-{number}"), 1 << 20, 3, &[]);
+                let made = node.control().create_volume(&request, READY_MAX);
                 made.await.expect("a volume can be created while all is well");
             };
             join_all((first..to.min(first + AT_ONCE)).map(one)).await;

@@ -13,16 +13,17 @@ use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{NodeId, PoolId, ReplicaId, ShardId};
+use ballast_control::Node;
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::{AdminError, Replacement};
 use ballast_node::groups::{Cover, NodeReportV1};
-use ballast_node::node::Node;
 use ballast_node::offline::recover::{Plan, RecoverError};
 use ballast_volume::volume_group::VolumeGroup;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use openraft::async_runtime::WatchReceiver;
 
+use crate::admin::is_pool_kept;
+use crate::admin::member_of_successor;
 use crate::ballast::{Ballast, Sizes, VolumeInfo, pool_of, volume_name};
 use crate::env::disk::DiskFaults;
 use crate::env::network::Link;
@@ -310,19 +311,16 @@ impl Scene {
         let end = self.world.now_ms() + ELECTIONS_MS;
         let replaced = loop {
             let seen = self.ballast.observation(&self.world, other).expect("it serves");
-            let asked = async move |node: Node| node.admin().replace_pool(&seen, pool, force).await;
+            let asked =
+                async move |node: Node| node.control().replace_pool(&seen, pool, force).await;
             match self.ask(other, asked).await {
-                Err(AdminError::PoolKept(_)) if self.world.now_ms() < end => {
+                Err(error) if is_pool_kept(&error) && self.world.now_ms() < end => {
                     self.world.sleep_ms(50).await;
                 }
                 replaced => break replaced,
             }
         };
-        let member = match replaced.expect("a lost pool is replaced") {
-            Replacement::Member(member) => Some(member),
-            Replacement::NoMember => None,
-            Replacement::Serves => panic!("{pool} was replaced before"),
-        };
+        let member = member_of_successor(&replaced.expect("a lost pool is replaced"));
         self.world.disk(id).restore_file(&pool_of(shard), None);
         self.ballast.reformat(id, shard, member);
     }
@@ -356,7 +354,7 @@ impl Scene {
     pub async fn move_leader(&self, to: NodeId) {
         let shard = self.ballast.shard_of(to, self.volume()).expect("the node is up");
         let (node, name) = (self.shard(to, shard), volume_name(self.volume()));
-        let moved = async move { node.admin().move_leader(&name, to).await };
+        let moved = async move { node.control().move_leader(&name, to).await };
         self.run_there(to, moved.boxed_local()).await.expect("all is well");
         self.until("the leader moved", || self.leader() == Some(to)).await;
     }

@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
+use ballast_api::v1 as api;
 use ballast_block::key::DEFAULT_KEY;
 use ballast_block::{Level, NodeId};
+use ballast_cluster::Error;
 use ballast_cluster::Volume;
 use ballast_cluster::planner::Patience;
+use ballast_control::Node;
+use ballast_control::control::READY_MAX;
 use ballast_node::Reads;
-use ballast_node::admin::{AdminError, Placing, READY_MAX};
 use ballast_node::config::{SLEEP_AFTER, VOTER_PATIENCE};
 use ballast_node::limits::{GROUP_RETENTION_BYTES_MAX, MOVE_RATE, NO_SPACE_SECONDS_MAX};
-use ballast_node::node::Node;
 
+use crate::admin::volume_near;
 use crate::host::islands;
 use crate::rng::Rng;
 
@@ -39,7 +42,7 @@ pub struct Sizes {
     pub snapshots: bool,
     /// How long a write that adds blocks waits for a full pool.
     pub no_space_patience: Duration,
-    /// The feature level at which the cluster is founded. Only scenes of a migration lower it.
+    /// The feature level at which the cluster is founded. Only scenes of older levels lower it.
     pub level_max: Level,
     /// How the leader confirms that a read is current.
     pub reads: Reads,
@@ -160,10 +163,11 @@ impl Sizes {
         name: &str,
         bytes: u64,
         replicas: u32,
-    ) -> Result<Volume, AdminError> {
-        let key = self.encrypted.then(|| DEFAULT_KEY.to_owned());
-        let placing = Placing { key, ..Placing::default() };
-        node.admin().create_volume_near(name, bytes, replicas, placing, READY_MAX).await
+    ) -> Result<Volume, Error> {
+        let encryption_key = if self.encrypted { DEFAULT_KEY } else { "" }.to_owned();
+        let request =
+            api::CreateVolumeRequest { encryption_key, ..volume_near(name, bytes, replicas, &[]) };
+        node.control().create_volume(&request, READY_MAX).await
     }
 
     /// With the smallest pools, and volumes that do not fit them and lie on every node.

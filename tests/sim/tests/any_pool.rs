@@ -7,7 +7,7 @@ use ballast_block::{BlockRange, NodeId, NodeShard, ShardId};
 use ballast_cluster::LeaseMode;
 use ballast_cluster::planner::Patience;
 use ballast_cluster::planner::changes::Wish;
-use ballast_node::node::Node;
+use ballast_control::Node;
 use ballast_sim::ballast::{Sizes, pool_of};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
@@ -60,7 +60,7 @@ async fn begin_swap(scene: &Scene, id: NodeId) -> NodeShard {
     let (volume, from) = (volume(scene).id, id.at(shards_on(scene, id)[0]));
     let to = scene.shard(id, other(from.shard)).pool().id();
     let wish = Wish::Place { from, to };
-    let ask = async move |it: Node| it.admin().change_replicas(volume, wish, true).await;
+    let ask = async move |it: Node| it.control().change_replicas(volume, wish, true, false).await;
     scene.ask(N2, ask).await.expect("it may move");
     id.at(other(from.shard))
 }
@@ -146,11 +146,10 @@ fn a_retired_pool_hands_its_replicas_to_the_other_pool_of_its_node() {
         let host = with_data(scene).await;
         let old = shards_on(scene, N1)[0];
         let pool = scene.shard(N1, old).pool().id();
-        let retire = async move |it: Node| it.admin().retire_pool(pool, true).await;
-        scene.ask(N2, retire).await.unwrap();
+        scene.retire_pool(N2, pool, true).await.unwrap();
         let is_empty = || {
             let state = state(scene);
-            state.volumes().all(|it| state.replicas_of(it.group_id).all(|it| it.pool != pool))
+            state.volumes().all(|it| state.replicas_of(it.part.group_id).all(|it| it.pool != pool))
         };
         scene.until_within(120_000, "it is empty", is_empty).await;
         assert_eq!(shards_on(scene, N1), [other(old)]);
@@ -282,8 +281,7 @@ fn a_recovery_does_without_a_disk_that_was_retired_and_taken_out() {
         let spare = other(shards_on(&scene, N1)[0]);
         assert_eq!(spare, SECOND);
         let (pool, disk) = (scene.shard(N1, spare).pool().id(), scene.world.disk(N1));
-        let retire = async move |it: Node| it.admin().retire_pool(pool, true).await;
-        scene.ask(N1, retire).await.unwrap();
+        scene.retire_pool(N1, pool, true).await.unwrap();
         scene.nodes().into_iter().for_each(|id| scene.machine(id).crash(Crash::PowerLoss));
         disk.restore_file(&pool_of(spare), None);
         scene.recover(N1, &[N2, N3]).await.expect("that disk had nothing");

@@ -1,13 +1,14 @@
 //! Lists of changed blocks lack none that differs (hazard **missed-change**).
 
-use std::assert_matches;
 use std::time::Duration;
 
 use ballast_block::changed::ChangedPage;
 use ballast_block::{BLOCK_SIZE, NodeId, SnapshotId};
+use ballast_cluster::Error;
+use ballast_control::Node;
+use ballast_control::changed_blocks;
+use ballast_control::changed_blocks::ChangedBlocksError;
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::{AdminError, changed_blocks};
-use ballast_node::node::Node;
 use ballast_sim::ballast::{PageKind, volume_name};
 use ballast_sim::history::Taken;
 use ballast_sim::host::nbd::Command;
@@ -44,16 +45,16 @@ async fn changes(
     through: NodeId,
     snapshot: SnapshotId,
     since: Option<SnapshotId>,
-) -> Result<ChangedPage, AdminError> {
+) -> Result<ChangedPage, Error> {
     let list = async move |node: Node| {
         let (snapshot, since) = (snapshot.to_string(), since.map(|it| it.to_string()));
         let mut all = ChangedPage::default();
         loop {
-            let (listed, page) =
-                changed_blocks::list(node.admin(), &snapshot, since.as_deref(), all.end).await?;
+            let (listed, _, page) =
+                changed_blocks::list(node.control(), &snapshot, since.as_deref(), all.end).await?;
             page.runs.into_iter().for_each(|run| all.push(run.blocks, run.is_data));
             all.end = page.end;
-            if all.end * BLOCK_SIZE as u64 == listed.snapshot.size_bytes {
+            if all.end * BLOCK_SIZE as u64 == listed.size_bytes {
                 return Ok(all);
             }
         }
@@ -86,7 +87,7 @@ async fn a_copy_follows_a_volume(scene: Scene) {
     let second = scene.snapshot().await;
     assert_eq!(follow(&scene, &mut copy, &second, Some(&first)).await, 15);
     let refused = changes(&scene, N1, first.id, Some(second.id)).await;
-    assert_eq!(refused, Err(AdminError::SinceIsNewer(second.id)));
+    assert_eq!(refused, Err(ChangedBlocksError::SinceIsNewer(second.id).into()));
 
     // Only its bookmark stays, also through a restart.
     scene.delete_snapshot(&second).await;
@@ -98,7 +99,7 @@ async fn a_copy_follows_a_volume(scene: Scene) {
     let third = scene.snapshot().await;
     assert_eq!(follow(&scene, &mut copy, &third, Some(&second)).await, 15);
     let unknown = changes(&scene, N1, third.id, Some(SnapshotId::from_bytes([7; 16]))).await;
-    assert_matches!(unknown, Err(AdminError::BookmarkUnknown { .. }));
+    assert_eq!(unknown.unwrap_err().reason, ChangedBlocksError::BOOKMARK_UNKNOWN);
 }
 
 #[test]
@@ -153,8 +154,8 @@ async fn a_recovery_comes_between_a_request_and_its_cut(scene: Scene) {
     write_blocks(&writer(&scene, N2).await, 0..10).await;
     let cut = |name: &'static str, wait_ms| {
         async move |node: Node| {
-            node.admin()
-                .create_snapshot(&volume_name(0), name, Duration::from_millis(wait_ms))
+            node.control()
+                .create_snapshot(None, &volume_name(0), name, Duration::from_millis(wait_ms))
                 .await
         }
     };
@@ -165,11 +166,11 @@ async fn a_recovery_comes_between_a_request_and_its_cut(scene: Scene) {
     scene.recover(N3, &[N1, N2]).await.unwrap();
     scene.start_node(N3);
     scene.until("it serves", || scene.is_ready(N3)).await;
-    assert!(scene.node(N3).admin().find_snapshot("first").is_ok());
+    assert!(scene.node(N3).control().find_snapshot("first").is_ok());
     let first = scene.ask(N3, cut("first", 20_000)).await.unwrap();
     let second = scene.ask(N3, cut("second", 20_000)).await.unwrap();
     let listed = changes(&scene, N3, second.id, Some(first.id)).await;
-    assert_matches!(listed, Err(AdminError::BookmarkUnknown { .. }), "it is trusted: {listed:?}");
+    assert_eq!(listed.unwrap_err().reason, ChangedBlocksError::BOOKMARK_UNKNOWN);
 }
 
 #[test]

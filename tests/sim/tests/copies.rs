@@ -9,10 +9,11 @@ use std::rc::Rc;
 use ballast_block::buffer::BufferPool;
 use ballast_block::{BlockRange, NodeId, ShardId};
 use ballast_cluster::PoolState;
+use ballast_control::Node;
 use ballast_env::network::{Address, Network};
-use ballast_node::node::Node;
 use ballast_node::peers::identity::{Identity, Refusal};
 use ballast_node::peers::wire::{Frame, FrameReader, Kind};
+use ballast_sim::admin::ByName;
 use ballast_sim::ballast::{PEER_PORT, Sizes};
 use ballast_sim::env::SimEnv;
 use ballast_sim::machine::{Crash, Machine, MachineOptions, ip_of};
@@ -146,7 +147,7 @@ async fn a_greeting_arrives_late(scene: Scene) {
     assert_matches!(&refusal, Refusal::ForGood(text) if text.contains("later start"));
     // This command commits after anything that the node proposed because of the greeting.
     let made =
-        scene.ask(N1, |node| async move { node.admin().create_volume("late", 64 << 20, 3).await });
+        scene.ask(N1, |node| async move { node.control().create_empty("late", 64 << 20, 3).await });
     made.await.expect("all is well");
     let state = scene.node(N1).admin().cluster_state().pool(pool).map(|pool| pool.state);
     assert_eq!(state, Some(PoolState::Ok));

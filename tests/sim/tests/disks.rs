@@ -5,7 +5,8 @@ use std::path::Path;
 use ballast_block::{BlockRange, NodeId, ShardId};
 use ballast_cluster::nodes;
 use ballast_cluster::pools::Condition;
-use ballast_node::node::Node;
+use ballast_control::Node;
+use ballast_sim::admin::ByName;
 use ballast_sim::ballast::{POOL, Sizes, volume_name};
 use ballast_sim::env::disk::DiskFaults;
 use ballast_sim::machine::Crash;
@@ -85,7 +86,7 @@ fn leaders_leave_a_slow_disk_and_return_when_it_is_kept() {
         assert_eq!(condition(scene, N1), Condition::Slow);
         assert!(scene.leader().is_some_and(|it| it != N1));
         let moved =
-            scene.ask(N2, async |it: Node| it.admin().move_leader(&volume_name(0), N1).await);
+            scene.ask(N2, async |it: Node| it.control().move_leader(&volume_name(0), N1).await);
         assert!(moved.await.unwrap_err().to_string().contains("slow or failing"));
 
         scene.heal_disk(N1);
@@ -97,10 +98,7 @@ fn leaders_leave_a_slow_disk_and_return_when_it_is_kept() {
         assert_eq!(term(), before, "the lead does not follow a writer there");
         assert_ne!(scene.leader(), Some(N1));
         let pool = scene.node(N1).pool().id();
-        scene
-            .ask(N2, async move |it: Node| it.admin().retire_pool(pool, false).await)
-            .await
-            .unwrap();
+        scene.retire_pool(N2, pool, false).await.unwrap();
         scene.until_within(15_000, "the lead returns", || scene.leader() == Some(N1)).await;
     });
 }
@@ -124,7 +122,7 @@ async fn fail_reads(scene: &Scene, host: &ScriptHost) {
         .disk(N1)
         .set_faults(DiskFaults { read_error_rate: 1_000_000, ..Default::default() });
     for start in (0..2048).step_by(256) {
-        let verify = async move |it: Node| it.admin().verify_volume(&volume_name(0), start).await;
+        let verify = async move |it: Node| it.control().verify_volume(&volume_name(0), start).await;
         let said = scene.ask(N1, verify).await;
         println!("{:?}: {:?}", said.map(|it| it.next), scene.node(N1).pool().symptoms());
     }
@@ -175,7 +173,7 @@ fn active_hosts_slow_the_drain_of_a_failing_disk_no_more_than_a_repair() {
     holds(small_segments(3), async |scene, host| {
         write_blocks(host, 0..2048).await;
         purge_logs(scene).await;
-        scene.ask(N2, async |it: Node| it.admin().drain(N2).await).await.unwrap();
+        scene.drain(N2, N2).await.unwrap();
         let took = time_of_copy(scene, host).await;
         assert!(took > 1_200, "an ordinary drain takes only {took} ms");
     });
@@ -195,12 +193,9 @@ fn at_level_6_it_stays_until_the_disk_is_retired() {
     holds(Sizes { level_max, ..small_segments(1) }, async |scene, host| {
         fail_reads(scene, host).await;
         keep_writing(scene, host, 30).await;
-        assert_eq!(state(scene).volume_by_name(&volume_name(0)).unwrap().changes.revision, 0);
+        assert_eq!(state(scene).volume_by_name(&volume_name(0)).unwrap().part.changes.revision, 0);
         let pool = scene.node(N1).pool().id();
-        scene
-            .ask(N2, async move |it: Node| it.admin().retire_pool(pool, true).await)
-            .await
-            .unwrap();
+        scene.retire_pool(N2, pool, true).await.unwrap();
         scene.until_within(60_000, "it is empty", || is_empty(scene)).await;
     });
 }

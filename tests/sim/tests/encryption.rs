@@ -2,9 +2,9 @@
 //! missing key costs time and never data.
 
 use ballast_block::{BlockRange, NodeId};
+use ballast_control::Node;
+use ballast_control::keys;
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::keys;
-use ballast_node::node::Node;
 use ballast_sim::ballast::{Exported, POOL, Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
@@ -193,7 +193,7 @@ fn a_replica_that_missed_a_rekey_and_is_resynced_in_place_exports_every_block() 
             scene.world.sleep_ms(5_000).await;
             let asked = || scene.member(N2).state().keys().asked();
             let before = asked();
-            let ask = async |node: Node| keys::rekey(node.admin(), &volume_name(0), None).await;
+            let ask = async |node: Node| keys::rekey(node.control(), &volume_name(0), None).await;
             scene.ask(N2, ask).await.expect("two nodes are enough");
             scene.until("it has a new key", || asked() > before).await;
             until_keys(&scene, 1).await;

@@ -5,8 +5,8 @@ use std::cell::Cell;
 use std::path::Path;
 
 use ballast_block::{BlockRange, NodeId};
+use ballast_control::Node;
 use ballast_env::planted::PlantedBug;
-use ballast_node::node::Node;
 use ballast_raft_store::format::geometry::SEGMENTS_OFFSET;
 use ballast_raft_store::replica::Health;
 use ballast_sim::ballast::{POOL, Sizes, parts_of};

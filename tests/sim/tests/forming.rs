@@ -7,6 +7,7 @@ use std::rc::Rc;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, NodeId, ShardId};
 use ballast_cluster::{LeaseMode, Replica, ReplicaState, VolumePhase};
+use ballast_sim::admin::ByName;
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, play};
@@ -45,13 +46,13 @@ async fn is_usable(scene: Scene, after_ms: u64) {
     let asked = NodeId(2);
     let deleted = name.clone();
     let deleted =
-        scene.ask(asked, |node| async move { node.admin().delete_volume(&deleted).await });
+        scene.ask(asked, |node| async move { node.control().delete_volume(&deleted).await });
     assert_eq!(deleted.await, Ok(true));
     let bytes = 1_024 * BLOCK_SIZE_U64;
     let made = Rc::new(RefCell::new(None));
     let (told, node, created) = (made.clone(), scene.node(asked), name.clone());
     scene.machine(asked).inject(async move {
-        told.replace(Some(node.admin().create_volume(&created, bytes, 3).await));
+        told.replace(Some(node.control().create_empty(&created, bytes, 3).await));
     });
     scene.until("it is placed", || former(&scene, asked, &name).is_some()).await;
     let first = former(&scene, asked, &name).expect("it is placed");
@@ -64,7 +65,7 @@ async fn is_usable(scene: Scene, after_ms: u64) {
     let again = name.clone();
     let node = if first == asked { NodeId(1) } else { asked };
     let asked =
-        scene.ask(node, |node| async move { node.admin().create_volume(&again, bytes, 3).await });
+        scene.ask(node, |node| async move { node.control().create_empty(&again, bytes, 3).await });
     assert!(asked.await.is_ok(), "after {after_ms} ms: it can't be made");
     writer(&scene, node).await;
     scene.end().await;
@@ -84,11 +85,11 @@ fn a_volume_is_ready_only_when_its_first_entry_is_durable() {
 async fn is_made_by_the_others(scene: Scene, after_ms: u64, dies: bool) {
     let name = volume_name(scene.volume());
     let deleted = name.clone();
-    let deleted = scene.ask(N1, |node| async move { node.admin().delete_volume(&deleted).await });
+    let deleted = scene.ask(N1, |node| async move { node.control().delete_volume(&deleted).await });
     assert_eq!(deleted.await, Ok(true));
     let (node, created) = (scene.node(N1), name.clone());
     scene.machine(N1).inject(async move {
-        let _ = node.admin().create_volume(&created, 1_024 * BLOCK_SIZE_U64, 3).await;
+        let _ = node.control().create_empty(&created, 1_024 * BLOCK_SIZE_U64, 3).await;
     });
     scene.until("it is placed", || replicas(&scene, N1, &name).len() == 3).await;
     let [first, second, last] = replicas(&scene, N1, &name)[..] else { panic!("three replicas") };
@@ -121,12 +122,12 @@ async fn is_made_without(scene: Scene, away: NodeId) {
     let name = volume_name(scene.volume());
     let deleted = name.clone();
     let deleted =
-        scene.ask(asked, |node| async move { node.admin().delete_volume(&deleted).await });
+        scene.ask(asked, |node| async move { node.control().delete_volume(&deleted).await });
     assert_eq!(deleted.await, Ok(true));
     scene.machine(away).crash(Crash::PowerLoss);
     let bytes = 1_024 * BLOCK_SIZE_U64;
     let made =
-        scene.ask(asked, |node| async move { node.admin().create_volume(&name, bytes, 3).await });
+        scene.ask(asked, |node| async move { node.control().create_empty(&name, bytes, 3).await });
     assert!(made.await.is_ok(), "it waits for {away}");
     let host = writer(&scene, asked).await;
     scene.start_node(away);
@@ -159,11 +160,11 @@ fn replicas(scene: &Scene, asked: NodeId, name: &str) -> Vec<Replica> {
 async fn loses_a_disk_too(scene: Scene) {
     let name = volume_name(scene.volume());
     let deleted = name.clone();
-    let deleted = scene.ask(N1, |node| async move { node.admin().delete_volume(&deleted).await });
+    let deleted = scene.ask(N1, |node| async move { node.control().delete_volume(&deleted).await });
     assert_eq!(deleted.await, Ok(true));
     let (node, created) = (scene.node(N1), name.clone());
     scene.machine(N1).inject(async move {
-        let _ = node.admin().create_volume(&created, 1_024 * BLOCK_SIZE_U64, 3).await;
+        let _ = node.control().create_empty(&created, 1_024 * BLOCK_SIZE_U64, 3).await;
     });
     scene.until("it is placed", || replicas(&scene, N1, &name).len() == 3).await;
     let placed = replicas(&scene, N1, &name);

@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
-use ballast_block::{BlockRange, NodeId};
+use ballast_api::{rpc, v1 as api};
+use ballast_block::{BlockRange, Level, NodeId};
 use ballast_cluster::planner::changes::Wish;
 use ballast_cluster::volumes::Modification;
+use ballast_control::Node;
 use ballast_env::planted::PlantedBug;
-use ballast_node::node::Node;
 use ballast_sim::ballast::{POOL, Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, fails, play};
@@ -70,15 +71,48 @@ fn the_last_of_several_goals_is_reached_through_power_losses() {
     seeds(12).for_each(|seed| play(seed, sizes(5), None, |it| watched(it, &script)));
 }
 
+/// The requests that reduce a volume's replicas.
+#[derive(Clone, Copy, Debug)]
+enum Way {
+    Goal,
+    Change,
+    /// Below feature level 7, where the call records a goal.
+    ChangeAtOldLevel,
+}
+
+const WAYS: [Way; 3] = [Way::Goal, Way::Change, Way::ChangeAtOldLevel];
+
+impl Way {
+    fn sizes(self) -> Sizes {
+        match self {
+            Way::ChangeAtOldLevel => Sizes { level_max: Level::OLDEST, ..sizes(3) },
+            _ => sizes(3),
+        }
+    }
+}
+
+fn to_one(skip_verify: bool) -> api::ChangeReplicasRequest {
+    let wish = Some(api::change_replicas_request::Wish::Count(1));
+    api::ChangeReplicasRequest { volume: volume_name(0), wish, with_source: false, skip_verify }
+}
+
+async fn reduce(scene: &Scene, way: Way) {
+    let Way::Goal = way else {
+        let answer = scene.serve::<rpc::ChangeReplicas>(N1, to_one(false)).await.unwrap();
+        return assert_eq!(answer.as_goal, matches!(way, Way::ChangeAtOldLevel));
+    };
+    ask_for(scene, 1).await;
+}
+
 /// Whichever replica stays has a damaged block.
-async fn each_replica_rots_elsewhere(scene: Scene) {
+async fn each_replica_rots_elsewhere(scene: Scene, way: Way) {
     let host = written(&scene).await;
     for id in scene.nodes() {
         for (_, at) in places_of(&scene, id.0.into()).into_iter().filter(|it| it.0 == id) {
             assert!(scene.world.disk(id).rot(Path::new(POOL), at));
         }
     }
-    ask_for(&scene, 1).await;
+    reduce(&scene, way).await;
     until_it_has(&scene, &host, 1).await;
     settle(&scene).await;
     // Its memory may still have the block.
@@ -94,8 +128,32 @@ async fn each_replica_rots_elsewhere(scene: Scene) {
 
 #[test]
 fn damage_is_repaired_before_replicas_are_dropped() {
-    seeds(3).for_each(|seed| play(seed, sizes(3), None, each_replica_rots_elsewhere));
-    fails(sizes(3), PlantedBug::ReducedUnverified, "a block is lost", each_replica_rots_elsewhere);
+    for way in WAYS {
+        let script = async move |scene| each_replica_rots_elsewhere(scene, way).await;
+        seeds(3).for_each(|seed| play(seed, way.sizes(), None, script));
+        fails(way.sizes(), PlantedBug::ReducedUnverified, "a block is lost", script);
+    }
+}
+
+#[test]
+fn no_request_drops_a_replica_while_one_is_down_unless_it_skips_the_verification() {
+    for way in WAYS {
+        play(0, way.sizes(), None, async |scene: Scene| {
+            let host = written(&scene).await;
+            scene.machine(NodeId(3)).crash(Crash::PowerLoss);
+            scene.world.sleep_ms(3_000).await;
+            reduce(&scene, way).await;
+            scene.world.sleep_ms(60_000).await;
+            let volume = state(&scene).volume_by_name(&volume_name(0)).unwrap().clone();
+            assert_eq!((volume.replica_count, volume.part.replicas.len()), (3, 3), "{way:?}");
+            if let Way::Change = way {
+                let why = volume.part.changes.cancellation().unwrap();
+                assert!(why.contains("that on n3 could not be read"), "{why}");
+            }
+            scene.serve::<rpc::ChangeReplicas>(N1, to_one(true)).await.unwrap();
+            until_it_has(&scene, &host, 1).await;
+        });
+    }
 }
 
 #[test]
@@ -103,10 +161,11 @@ fn an_administrator_ends_a_goal_by_cancelling_or_by_asking_for_another_number() 
     play(0, sizes(5), None, async |scene| {
         let (host, id) = (written(&scene).await, state(&scene).volumes().next().unwrap().id);
         ask_for(&scene, 1).await;
-        scene.ask(N1, async move |it: Node| it.admin().cancel_change(id).await).await.unwrap();
+        scene.ask(N1, async move |it: Node| it.control().cancel_change(id).await).await.unwrap();
         until_it_has(&scene, &host, 3).await;
-        let five =
-            async move |it: Node| it.admin().change_replicas(id, Wish::Count(5), false).await;
+        let five = async move |it: Node| {
+            it.control().change_replicas(id, Wish::Count(5), false, false).await
+        };
         scene.ask(N1, five).await.unwrap();
         ask_for(&scene, 1).await;
         scene.ask(N1, five).await.unwrap();

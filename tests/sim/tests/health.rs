@@ -1,11 +1,8 @@
 //! What health says while a disk hangs (guarantee **told-true**), and the guard of a replacement.
 
-use std::assert_matches;
-
 use ballast_block::{BlockRange, NodeId};
 use ballast_cluster::health::{AbandonError, Observation, Redundancy};
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::AdminError;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, fails, play};
@@ -56,16 +53,16 @@ async fn a_disk_hangs(scene: Scene, id: NodeId) {
     let objection = async || {
         let seen = seen(&scene);
         let asked = scene
-            .ask(LEADER, async move |node| node.admin().replace_pool(&seen, pool, false).await);
-        match asked.await {
-            Err(AdminError::PoolKept(objection)) => objection,
-            other => panic!("the guard let it pass: {other:?}"),
-        }
+            .ask(LEADER, async move |node| node.control().replace_pool(&seen, pool, false).await);
+        asked.await.expect_err("the guard does not let it pass")
     };
-    assert_eq!(objection().await, AbandonError::PoolServes { pool, node: THIRD });
+    assert_eq!(objection().await, AbandonError::PoolServes { pool, node: THIRD }.into());
     scene.machine(THIRD).crash(Crash::Kill);
     let said = objection().await;
-    assert_matches!(said, AbandonError::SyncNotKnown { .. } | AbandonError::VolumeNeedsPool { .. });
+    assert!(
+        [AbandonError::SYNC_NOT_KNOWN, AbandonError::VOLUME_NEEDS_POOL].contains(&said.reason),
+        "{said}"
+    );
     scene.machine(id).crash(Crash::PowerLoss);
     scene.end().await;
 }

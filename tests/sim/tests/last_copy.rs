@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
+use ballast_api::v1 as api;
 use ballast_block::{BlockRange, ClusterId, GroupId, NodeId, ReplicaId, ShardId, VolumeId};
 use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::RollbackAsk;
 use ballast_raft_store::format::PoolGeometry;
 use ballast_raft_store::pool::{FormatOptions, Pool, PoolExpectation, ReplicaDescriptor};
+use ballast_sim::admin::ByName;
 use ballast_sim::ballast::{Exports, POOL, PageKind, Sizes, agree, pages_of, shows_no_less};
 use ballast_sim::machine::{Crash, MachineOptions};
 use ballast_sim::oracle::Outcome;
@@ -171,7 +172,8 @@ fn a_flatten_does_not_wait_for_a_page_that_the_only_copy_of_its_base_has_lost() 
         scene.flatten().await;
         let progress = || scene.member(N1).progress();
         scene.until("it is named", || progress().is_some_and(|it| it.damaged == Some(256))).await;
-        let skipping = scene.ask(N1, |node| async move { node.admin().flatten(clone, true).await });
+        let skipping =
+            scene.ask(N1, |node| async move { node.control().flatten(clone, true).await });
         skipping.await.unwrap();
         let record = || scene.ballast.known_to(N1, clone);
         scene.until("it ends", || record().is_some_and(|it| it.rewrites.flattened.is_some())).await;
@@ -192,7 +194,8 @@ fn no_flatten_cuts_off_the_base_under_blocks_that_an_only_copy_has_lost() {
         scene.start_node(N1);
         meet_damage(&scene, N1).await;
         scene.until("it serves", || scene.is_ready(N1) && scene.leader().is_some()).await;
-        let skipping = scene.ask(N1, |node| async move { node.admin().flatten(clone, true).await });
+        let skipping =
+            scene.ask(N1, |node| async move { node.control().flatten(clone, true).await });
         skipping.await.unwrap();
         let waits = || scene.member(N1).progress().is_some_and(|it| it.damaged.is_some());
         scene.until("it waits", waits).await;
@@ -216,7 +219,7 @@ async fn snapshots_are_verified_without_a_page_of_history(scene: Scene) {
     scene.until("they serve", || all_serve() && scene.leader().is_some()).await;
     let verify = async |name: &String| {
         let name = name.clone();
-        scene.ask(N1, |node| async move { node.admin().verify_snapshot(&name, 0).await }).await
+        scene.ask(N1, |node| async move { node.control().verify_snapshot(&name, 0).await }).await
     };
     // The first run meets the page, and abandons it.
     for _ in 0..2 {
@@ -282,9 +285,10 @@ fn a_page_that_every_replica_has_lost_fails_reads_and_is_skipped_by_a_rollback()
         let id = taken.source.id;
         let roll_back = async |skip_damaged| {
             let (snapshot, force) = (taken.name.clone(), true);
-            let ask = RollbackAsk { snapshot, force, skip_damaged, ..RollbackAsk::default() };
+            let ask =
+                api::RollbackVolumeRequest { snapshot, force, skip_damaged, ..Default::default() };
             let asked =
-                scene.ask(N1, move |node| async move { node.admin().roll_back(id, ask).await });
+                scene.ask(N1, move |node| async move { node.control().roll_back(id, ask).await });
             asked.await.unwrap();
         };
         roll_back(false).await;
@@ -305,7 +309,8 @@ fn a_flatten_skips_a_page_that_every_replica_of_its_base_has_lost() {
         lose_one_page_everywhere(&scene).await;
         scene.flatten().await;
         until_damage_is_named(&scene, 256).await;
-        let skipping = scene.ask(N1, |node| async move { node.admin().flatten(clone, true).await });
+        let skipping =
+            scene.ask(N1, |node| async move { node.control().flatten(clone, true).await });
         skipping.await.unwrap();
         let record = || scene.ballast.known_to(N1, clone);
         scene.until("it ends", || record().is_some_and(|it| it.rewrites.flattened.is_some())).await;

@@ -4,11 +4,13 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use ballast_api::v1 as api;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, Epoch, GroupId, NodeId};
 use ballast_cluster::LeaseMode;
 use ballast_cluster::health::Role;
-use ballast_node::admin::LeaseAsk;
+use ballast_sim::admin::ByName;
+use ballast_sim::admin::lease_request;
 use ballast_sim::ballast::{Sizes, VolumeInfo, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
@@ -256,14 +258,14 @@ fn the_holder_of_a_deleted_volume_never_writes_into_its_successor() {
         let (name, host) = (volume_name(scene.volume()), format!("host-{}", holder.id().0));
         let volume = name.clone();
         let released = scene.ask(N2, |node| async move {
-            let released = node.admin().release_lease(&volume, &host, None, None).await;
-            (released, node.admin().delete_volume(&volume).await)
+            let released = node.control().release_named(&volume, &host, None, None).await;
+            (released, node.control().delete_volume(&volume).await)
         });
         assert_eq!(released.await, (Ok(true), Ok(true)));
         let VolumeInfo { blocks, replicas, .. } = scene.ballast.volumes()[scene.volume()];
         let bytes = blocks * BLOCK_SIZE_U64;
         let made = scene.ask(N2, |node| async move {
-            node.admin().create_volume(&name, bytes, replicas).await
+            node.control().create_empty(&name, bytes, replicas).await
         });
         made.await.expect("the name is free");
         let next = scene.host();
@@ -306,17 +308,19 @@ async fn acquire(
     seen: Option<u64>,
 ) -> bool {
     let (name, host) = (volume_name(scene.volume()), host.to_owned());
-    let (mode, by_force) = (LeaseMode::SingleNodeWriter, force.then(|| "it moves".to_owned()));
-    let ask = LeaseAsk { host, mode, read_only: false, by_force, seen_revision: seen };
+    let ask = api::AcquireLeaseRequest {
+        seen_lease_revision: seen,
+        ..lease_request(&host, LeaseMode::SingleNodeWriter, force)
+    };
     let asked =
-        scene.ask(through, |node| async move { node.admin().acquire_lease(&name, ask).await });
+        scene.ask(through, |node| async move { node.control().lease_named(&name, ask).await });
     asked.await.is_ok()
 }
 
 async fn release(scene: &Scene, through: NodeId, seen: Option<u64>) -> bool {
     let name = volume_name(scene.volume());
     let asked = scene.ask(through, |node| async move {
-        node.admin().release_lease(&name, "h1", None, seen).await
+        node.control().release_named(&name, "h1", None, seen).await
     });
     asked.await.is_ok()
 }
@@ -412,7 +416,7 @@ fn a_volume_grows_under_its_writer() {
         let bytes = (old + 1_024) * BLOCK_SIZE_U64;
         let name = volume_name(scene.volume());
         let grown =
-            scene.ask(N3, |node| async move { node.admin().resize_volume(&name, bytes).await });
+            scene.ask(N3, |node| async move { node.control().resize_volume(&name, bytes).await });
         assert_eq!(grown.await.map(|volume| volume.size_bytes), Ok(bytes));
         scene.world.sleep_ms(100).await;
         holder.must_write(beyond).await;

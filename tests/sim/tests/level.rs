@@ -1,13 +1,12 @@
 //! A new cluster rises to the newest feature level at once, and that of an old release when it is
 //! migrated. No pool's level may be below the cluster level that its node knows.
 
-use std::assert_matches;
 use std::collections::BTreeSet;
 
 use ballast_block::{BlockRange, Feature, Level, NodeId};
+use ballast_control::Node;
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::AdminError;
-use ballast_node::node::Node;
+use ballast_node::admin::RiseError;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
@@ -106,7 +105,12 @@ fn a_migration_survives_crashes_at_any_point() {
 
 async fn a_node_stays_away(scene: Scene) {
     let need = || scene.ask(N1, async |it: Node| it.admin().need(Feature::Clones, "clones").await);
-    assert_matches!(need().await, Err(AdminError::LevelTooLow { needed: Level(5), .. }));
+    let refusal = need().await.unwrap_err();
+    assert!(
+        refusal.is(RiseError::FEATURE_NEEDS_LEVEL)
+            && refusal.message.contains("need feature level 5"),
+        "{refusal}"
+    );
     update(&scene, &[N1, N2]).await;
     scene.world.sleep_ms(30_000).await;
     check_is_closed(&scene);
@@ -119,7 +123,7 @@ async fn a_node_stays_away(scene: Scene) {
         scene.ask(N2, async move |node: Node| node.admin().raise_level(&without).await)
     };
     for without in [&[][..], &[N1]] {
-        assert_matches!(raise(without).await, Err(AdminError::LevelHeld { .. }));
+        assert_eq!(raise(without).await.unwrap_err().reason, RiseError::LEVEL_HELD);
     }
 
     assert_eq!(raise(&[N3]).await, Ok(()));

@@ -7,9 +7,8 @@ use ballast_block::NodeId;
 use ballast_block::attributes::Attribute::{self, Iops, IopsPerGib, Throughput};
 use ballast_cluster::LeaseMode;
 use ballast_cluster::volumes::Modification;
+use ballast_control::Node;
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::attributes;
-use ballast_node::node::Node;
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::host::nbd::{Command, NbdClient, NbdError};
 use ballast_sim::scene::{Scene, ScriptHost, fails, play};
@@ -26,10 +25,17 @@ fn sizes() -> Sizes {
 
 /// Modifies the first volume.
 pub async fn modify(scene: &Scene, to: Modification) {
-    let modify = async move |node: Node| {
-        attributes::modify(node.admin(), node.admin().find_volume(&volume_name(0))?.id, to).await
+    let attributes = ballast_block::attributes::to_text(&to.attributes);
+    let disks = to.disks.map(|class| {
+        class.map_or(ballast_block::attributes::ANY_DISKS.to_owned(), |class| class.to_string())
+    });
+    let request = ballast_api::v1::ModifyVolumeRequest {
+        volume: volume_name(0),
+        attributes,
+        replicas: to.replicas,
+        disks,
     };
-    scene.ask(N1, modify).await.unwrap();
+    scene.serve::<ballast_api::rpc::ModifyVolume>(N1, request).await.unwrap();
 }
 
 pub async fn set(scene: &Scene, attribute: Attribute, value: Option<u64>) {
@@ -147,7 +153,7 @@ fn growth_lifts_the_limit_only_for_a_few_tries() {
         let (host, probe) = (leased(&scene, LeaseMode::SingleNodeWriter).await, scene.host());
         host.attach(N1).await;
         scene
-            .ask(N1, async |it: Node| it.admin().resize_volume(&volume_name(0), 32 << 20).await)
+            .ask(N1, async |it: Node| it.control().resize_volume(&volume_name(0), 32 << 20).await)
             .await
             .unwrap();
         for tries in 0..7 {

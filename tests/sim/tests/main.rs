@@ -6,6 +6,7 @@ mod any_pool;
 mod asleep;
 mod away;
 mod backups;
+mod calls;
 mod changes;
 mod claims;
 mod clones;

@@ -1,8 +1,9 @@
 //! Scripts for nodes with more volumes than may be awake at a time.
 
 use ballast_block::{BlockRange, GroupId, NodeId};
+use ballast_control::control::READY_MAX;
 use ballast_env::knobs::Knob;
-use ballast_node::admin::{Placing, READY_MAX};
+use ballast_sim::admin::volume_near;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
@@ -41,8 +42,11 @@ async fn many_volumes(scene: &Scene) {
     let create = scene.ask(N1, async |node| {
         for number in 1..VOLUMES {
             let name = format!("more-{number}");
-            let placing = Placing { preferred: vec![N1], ..Placing::default() };
-            node.admin().create_volume_near(&name, 1 << 20, 3, placing, READY_MAX).await.unwrap();
+            let placing = [N1];
+            node.control()
+                .create_volume(&volume_near(&name, 1 << 20, 3, &placing), READY_MAX)
+                .await
+                .unwrap();
         }
     });
     create.await;

@@ -2,12 +2,12 @@
 //! (docs/internals/replica-changes.md).
 
 use ballast_block::{BlockRange, GroupId, NodeId, ShardId};
+use ballast_cluster::Error;
 use ballast_cluster::planner::changes::Wish;
 use ballast_cluster::replicas::{Cause, Stage};
 use ballast_cluster::{LeaseMode, ReplicaState, Volume};
+use ballast_control::Node;
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::AdminError;
-use ballast_node::node::Node;
 use ballast_sim::ballast::{POOL, Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, fails, play};
@@ -80,20 +80,22 @@ fn to(from: NodeId, to: NodeId) -> Wish {
     Wish::Move { from, to: Some(to) }
 }
 
-async fn ask(scene: &Scene, wish: Wish, with_source: bool) -> Result<Volume, AdminError> {
+async fn ask(scene: &Scene, wish: Wish, with_source: bool) -> Result<Volume, Error> {
     let id = volume(scene).id;
     scene
-        .ask(N5, async move |it: Node| it.admin().change_replicas(id, wish, with_source).await)
+        .ask(N5, async move |it: Node| {
+            it.control().change_replicas(id, wish, with_source, false).await
+        })
         .await
 }
 
-async fn cancel(scene: &Scene) -> Result<Volume, AdminError> {
+async fn cancel(scene: &Scene) -> Result<Volume, Error> {
     let id = volume(scene).id;
-    scene.ask(N5, async move |node: Node| node.admin().cancel_change(id).await).await
+    scene.ask(N5, async move |node: Node| node.control().cancel_change(id).await).await
 }
 
 async fn begin(scene: &Scene, wish: Wish) {
-    assert!(ask(scene, wish, false).await.expect("it may change").change().is_some());
+    assert!(ask(scene, wish, false).await.expect("it may change").part.change().is_some());
 }
 
 async fn settle(scene: &Scene) {
@@ -235,15 +237,16 @@ fn a_move_keeps_the_original_of_an_unreadable_block_until_it_is_told_to_skip_it(
         scene.start_node(old);
         scene.until("it leads", || scene.leader() == Some(old) && scene.is_ready(old)).await;
         let id = volume(&scene).id;
-        let begun = scene
-            .ask(old, async move |it| it.admin().change_replicas(id, to(old, new), false).await);
+        let begun = scene.ask(old, async move |it| {
+            it.control().change_replicas(id, to(old, new), false, false).await
+        });
         begun.await.unwrap();
         scene.world.sleep_ms(120_000).await;
         assert_eq!((nodes(&scene), stage(&scene)), (vec![old.0], Some(Stage::Filling)));
         let reports = scene.reports(old).await;
         let said = format!("{:?}", reports[&old].replicas);
         assert!(said.contains("can read block 0") && said.contains("--skip-damaged"), "{said}");
-        scene.ask(old, async move |it| it.admin().skip_damaged(id).await).await.unwrap();
+        scene.ask(old, async move |it| it.control().skip_damaged(id).await).await.unwrap();
         scene.until("it has moved", || nodes(&scene) == [new.0]).await;
     };
     seeds(3).for_each(|seed| play(seed, sizes(1), None, script));
@@ -412,7 +415,8 @@ async fn a_leader_has_an_old_state(scene: Scene) {
     let (id, dropped) = (volume(&scene).id, scene.replica(gone));
     scene.move_leader(if head == N5 { N2 } else { N5 }).await;
     scene.set_cut(&[(head.0, stale.0), (head.0, gone.0)], true);
-    let reduce = async move |it: Node| it.admin().change_replicas(id, Wish::Count(3), false).await;
+    let reduce =
+        async move |it: Node| it.control().change_replicas(id, Wish::Count(3), false, false).await;
     scene.ask(N5, reduce).await.expect("it may change");
     scene.until("it has three", || nodes(&scene) == [1, 2, 5]).await;
     let heir = scene.replica(stale);

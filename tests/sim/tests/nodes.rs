@@ -7,9 +7,9 @@ use std::time::Duration;
 use ballast_block::{NodeId, ShardId};
 use ballast_cluster::ClusterState;
 use ballast_cluster::planner::changes::Wish;
+use ballast_control::Node;
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::Placing;
-use ballast_node::node::Node;
+use ballast_sim::admin::volume_near;
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, fails, play};
@@ -69,7 +69,7 @@ async fn remove(scene: &Scene, id: NodeId, dead: bool) -> Result<bool, String> {
 
 async fn change(scene: &Scene, wish: Wish) {
     let id = state(scene).volume_by_name(&volume_name(0)).expect("it is there").id;
-    let ask = async move |it: Node| it.admin().change_replicas(id, wish, false).await;
+    let ask = async move |it: Node| it.control().change_replicas(id, wish, false, false).await;
     scene.ask(another(scene, NodeId(0)), ask).await.expect("it may change");
     settle(scene).await;
 }
@@ -82,7 +82,7 @@ async fn write(scene: &Scene, through: NodeId) {
 
 /// Has the cluster group commit something that the state shows.
 async fn cordon(scene: &Scene, through: NodeId, on: bool) {
-    let done = scene.ask(through, async move |it: Node| it.admin().cordon(through, on).await);
+    let done = scene.cordon(through, through, on);
     done.await.expect("the cluster group has a quorum");
 }
 
@@ -256,13 +256,15 @@ fn a_dead_node_stays_until_a_volume_that_was_being_created_on_it_is_deleted() {
         let (asked, dead) = (NodeId(1), NodeId(4));
         cut_power(&scene, &[dead]);
         let create = async move |it: Node| {
-            let placing = Placing { preferred: vec![dead], ..Placing::default() };
-            it.admin().create_volume_near("new", 1 << 20, 1, placing, Duration::ZERO).await
+            let placing = [dead];
+            it.control()
+                .create_volume(&volume_near("new", 1 << 20, 1, &placing), Duration::ZERO)
+                .await
         };
         scene.ask(asked, create).await.expect_err("its only node is down");
         scene.world.sleep_ms(5_000).await;
         assert!(remove(&scene, dead, true).await.unwrap_err().contains("volume delete new"));
-        let delete = async |it: Node| it.admin().delete_volume("new").await;
+        let delete = async |it: Node| it.control().delete_volume("new").await;
         scene.ask(asked, delete).await.expect("nobody uses it");
         assert_eq!(remove(&scene, dead, true).await, Ok(true));
         assert_eq!(state(&scene).volumes().count(), 0);
@@ -357,7 +359,7 @@ fn a_cluster_without_voters_is_recovered_from_the_learner_that_has_the_most() {
             scene.until("they serve", || left.iter().all(|&id| scene.is_ready(id))).await;
             assert_eq!(state(&scene).node(left[2]).expect("a node").duty, duty);
             scene
-                .ask(left[0], async |it: Node| it.admin().delete_volume(&volume_name(0)).await)
+                .ask(left[0], async |it: Node| it.control().delete_volume(&volume_name(0)).await)
                 .await
                 .unwrap();
             for id in lost {

@@ -2,13 +2,16 @@
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, GroupId, NodeId, ReplicaId, VolumeId};
+use ballast_cluster::Error;
 use ballast_cluster::planner::Patience;
 use ballast_cluster::planner::changes::Wish;
 use ballast_cluster::replicas::Cause;
 use ballast_cluster::{ReplicaState, Volume, pools};
-use ballast_node::admin::{AdminError, Placing, READY_MAX};
-use ballast_node::node::Node;
+use ballast_control::Node;
+use ballast_control::control::READY_MAX;
+use ballast_control::error::RequestError;
 use ballast_raft_store::pool::ReplicaDescriptor;
+use ballast_sim::admin::volume_near;
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::scene::{Scene, play};
 use futures_util::future::join_all;
@@ -56,20 +59,15 @@ async fn free_slots(scene: &Scene, id: NodeId) {
 }
 
 /// Makes the scene's volume anew on the nodes from 1 on. `crowded` has nodes and their free slots.
-async fn create(
-    scene: &Scene,
-    replicas: u32,
-    crowded: &[(u32, usize)],
-) -> Result<Volume, AdminError> {
-    let delete = async |it: Node| it.admin().delete_volume(&volume_name(0)).await;
+async fn create(scene: &Scene, replicas: u32, crowded: &[(u32, usize)]) -> Result<Volume, Error> {
+    let delete = async |it: Node| it.control().delete_volume(&volume_name(0)).await;
     assert_eq!(scene.ask(N1, delete).await, Ok(true));
     scene.until("its record is gone", || state(scene).volumes().count() == 0).await;
     join_all(crowded.iter().map(|&(node, left)| crowd(scene, NodeId(node), left))).await;
     let create = async move |it: Node| {
-        let preferred = (1..=replicas).map(NodeId).collect();
-        let (name, placing) = (volume_name(0), Placing { preferred, ..Placing::default() });
+        let (name, placing) = (volume_name(0), Vec::from_iter((1..=replicas).map(NodeId)));
         let bytes = 1_024 * BLOCK_SIZE_U64;
-        it.admin().create_volume_near(&name, bytes, replicas, placing, READY_MAX).await
+        it.control().create_volume(&volume_near(&name, bytes, replicas, &placing), READY_MAX).await
     };
     let placed = async {
         scene.until("it is placed", || state(scene).volumes().count() == 1).await;
@@ -133,7 +131,7 @@ fn a_replica_of_the_first_placement_gives_its_slot_to_its_successor() {
 fn a_replica_without_another_place_waits_for_its_pool() {
     play(0, sizes(3), None, async |scene: Scene| {
         let waited = create(&scene, 3, &[(2, 0), (3, 0)]).await;
-        assert_eq!(waited, Err(AdminError::NotReady(volume_name(0))));
+        assert_eq!(waited, Err(RequestError::VolumeNotReadyYet(volume_name(0)).into()));
         assert_eq!(scene.reports(N1).await[&NodeId(2)].not_created.len(), 1);
         join_all([2, 3].map(|node| free_slots(&scene, NodeId(node)))).await;
         serves_on(&scene, &[1, 2, 3]).await;
@@ -146,8 +144,9 @@ fn a_change_is_cancelled_when_its_new_replica_is_not_created() {
         let (id, to) = (volume(&scene).id, NodeId(4));
         crowd(&scene, to, 0).await;
         let wish = Wish::Move { from: N1, to: Some(to) };
-        let begin = async move |it: Node| it.admin().change_replicas(id, wish, false).await;
-        assert!(scene.ask(N1, begin).await.unwrap().change().is_some());
+        let begin =
+            async move |it: Node| it.control().change_replicas(id, wish, false, false).await;
+        assert!(scene.ask(N1, begin).await.unwrap().part.change().is_some());
         scene.until_within(70_000, "it has ended", || volume(&scene).part.change().is_none()).await;
         assert_eq!(volume(&scene).part.changes.cancelled, Some(Cause::NotCreated));
         serves_on(&scene, &[1, 2, 3]).await;

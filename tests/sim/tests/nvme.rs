@@ -142,14 +142,14 @@ fn a_host_that_connects_without_a_majority_waits_and_learns_each_size() {
         device.must_write(1, 10_000, "with the majority back").await;
         // The third node's links may come later, and then so would its first announcement.
         for node in scene.nodes() {
-            scene.ask(node, async |it| it.admin().hear_all().await).await.unwrap();
+            scene.ask(node, async |it| it.control().read_barrier().await).await.unwrap();
         }
         // The leader and the open path go back to a node that has returned. The association that
         // this ends would not make its later announcements.
         scene.world.sleep_ms(30_000).await;
         let size = 2 * device.paths.size();
-        let grow = move |node: ballast_node::node::Node| async move {
-            node.admin().resize_volume(&volume_name(0), size).await.is_ok()
+        let grow = move |node: ballast_control::Node| async move {
+            node.control().resize_volume(&volume_name(0), size).await.is_ok()
         };
         assert!(scene.ask(NodeId(1), grow).await);
         scene.until_within(1_000, "the new size", || device.paths.size() == size).await;

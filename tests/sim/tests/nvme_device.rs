@@ -34,7 +34,7 @@ impl Device {
     pub async fn of(scene: &Scene, host: ScriptHost) -> Self {
         let volume = scene
             .node(NodeId(1))
-            .admin()
+            .control()
             .find_volume(&volume_name(scene.volume()))
             .expect("it is made");
         let subsystem = Subsystem { volume: volume.id, lease: host.epoch() };

@@ -9,7 +9,6 @@ use ballast_cluster::planner::Patience;
 use ballast_cluster::replicas::Cause;
 use ballast_cluster::{Volume, nodes};
 use ballast_env::planted::PlantedBug;
-use ballast_node::node::Node;
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, fails, play};
@@ -61,7 +60,7 @@ async fn until_it_moves(scene: &Scene) -> NodeId {
 }
 
 async fn drain(scene: &Scene) {
-    scene.ask(NodeId(2), async |it: Node| it.admin().drain(OLD).await).await.unwrap();
+    scene.drain(NodeId(2), OLD).await.unwrap();
 }
 
 async fn until_empty(scene: &Scene) {
@@ -117,7 +116,7 @@ fn a_drain_keeps_to_its_rate_and_ends_with_the_cordon() {
         let to = until_it_moves(scene).await;
         scene.world.sleep_ms(6_000).await;
         assert!((1 << 20..=2 << 20).contains(&scene.node(to).admin().resyncs().received));
-        scene.ask(OLD, async |it: Node| it.admin().cordon(OLD, false).await).await.unwrap();
+        scene.cordon(OLD, OLD, false).await.unwrap();
         settle(scene).await;
         assert_eq!(first(scene).part.changes.cancelled, Some(Cause::NotNeeded));
     });

@@ -3,8 +3,8 @@
 
 use ballast_block::{BlockRange, NodeId};
 use ballast_cluster::LeaseMode::{Readers, SingleNodeWriter};
+use ballast_control::Node;
 use ballast_env::planted::PlantedBug;
-use ballast_node::node::Node;
 use ballast_nvme_tcp::AnaState::Optimized;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::env::network::Link;
@@ -95,7 +95,8 @@ fn readers_of_a_snapshot_are_spread_by_a_node_without_a_replica() {
         let snapshot = state.volumes().next().unwrap().snapshots.iter().next().unwrap();
         for host in [(); 9].map(|()| scene.host()) {
             let (name, of) = (snapshot.name.clone(), host.id().to_string());
-            let acquire = async move |it: Node| it.admin().acquire_snapshot_lease(&name, &of).await;
+            let acquire =
+                async move |it: Node| it.control().acquire_snapshot_lease(&name, &of).await;
             let epoch = scene.ask(NodeId(4), acquire).await.unwrap().1.epoch.get();
             host.open(NodeId(4), &format!("vol-0@ro,lease={epoch},snapshot={}", snapshot.name))
                 .await

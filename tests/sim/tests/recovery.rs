@@ -418,7 +418,7 @@ fn a_plan_never_refers_to_its_own_node_for_a_replica_that_it_lacks() {
     play(0, Sizes::default(), None, async |scene: Scene| {
         scene.level().await;
         let (member, id) = (scene.member(N3), scene.replica(N3));
-        let lose = async move |node: ballast_node::node::Node| {
+        let lose = async move |node: ballast_control::Node| {
             member.stop().await;
             node.pool().drop_replica(id).await.unwrap();
         };

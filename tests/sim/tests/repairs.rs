@@ -124,7 +124,7 @@ fn an_abandoned_attempt_to_attach_fences_no_writer() {
 async fn a_change_of_members_never_commits(scene: Scene) {
     scene.move_leader(N2).await;
     let moved =
-        scene.ask(N2, |node| async move { node.admin().move_leader(&volume_name(1), N2).await });
+        scene.ask(N2, |node| async move { node.control().move_leader(&volume_name(1), N2).await });
     moved.await.expect("all is well");
     let other = scene.ballast.member(N2, 1).expect("it runs").group().replica().clone();
     let (before, pool) = (other.members(), scene.node(N3).pool().id());

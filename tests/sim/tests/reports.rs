@@ -2,6 +2,7 @@
 
 use ballast_block::{BlockRange, GroupId, NodeId};
 use ballast_node::groups::{Cover, NodeReportV1, RebuildV1};
+use ballast_sim::admin::ByName;
 use ballast_sim::ballast::{Act, Sizes};
 use ballast_sim::env::network::Link;
 use ballast_sim::machine::Crash;
@@ -128,7 +129,7 @@ fn a_report_on_one_group_leaves_out_the_other_volumes() {
     play(0, sizes(), None, async |scene| {
         let asked = scene.ask(N1, async |node| {
             let admin = node.admin();
-            let other = admin.create_volume("other", MIB, 3).await.unwrap().group_id;
+            let other = node.control().create_empty("other", MIB, 3).await.unwrap().part.group_id;
             let reports = admin.reports_on(Cover::Group(other)).await;
             let ids = |it: NodeReportV1| it.replicas.iter().map(|it| it.group_id).collect();
             (other, reports.into_values().map(ids).collect::<Vec<Vec<u64>>>())

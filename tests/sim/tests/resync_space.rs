@@ -91,7 +91,7 @@ impl Scene {
     fn is_partly_resynced(&self) -> bool {
         let Some(node) = self.ballast.running(BEHIND) else { return false };
         let group_id =
-            node.admin().cluster_state().volume_by_name("vol-0").map(|volume| volume.group_id);
+            node.admin().cluster_state().volume_by_name("vol-0").map(|volume| volume.part.group_id);
         let member = group_id.and_then(|group_id| node.volume_group(group_id));
         member.is_some_and(|member| member.group().replica().is_partly_resynced())
     }

@@ -1,15 +1,21 @@
 //! Rollbacks and flattens while leaders die, hosts write and nodes are away, and restores that no
 //! dead node or depth stands against (guarantee **restorable**).
 
-use std::assert_matches;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ballast_api::v1 as api;
 use ballast_block::{BlockRange, NodeId};
+use ballast_cluster::Error;
+use ballast_cluster::LeaseOwner;
 use ballast_cluster::{ClusterState, ReplicaState, Volume};
+use ballast_control::snapshots::SnapshotCallError;
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::{AdminError, CloneAsk, CloneSource};
 use ballast_raft_store::replica::HeldBase;
+use ballast_sim::admin::ByName;
+use ballast_sim::admin::CloneSource;
+use ballast_sim::admin::clone_request;
+use ballast_sim::admin::lease_request;
 use ballast_sim::history::Taken;
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
@@ -172,21 +178,19 @@ fn a_clone_of_a_volume_is_not_called_made_before_its_cut() {
             let member = scene.member(id);
             scene.ask(id, |_| async move { member.stop().await }).await;
         }
-        let (name, placing) = ("copy".to_owned(), Default::default());
-        let ask = CloneAsk { name, source, size_bytes: None, replicas: None, placing };
+        let ask = clone_request("copy", source);
         let patience = Duration::from_secs(1);
         let made =
-            scene.ask(N1, |node| async move { node.admin().clone_volume(ask, patience).await });
+            scene.ask(N1, |node| async move { node.control().create_volume(&ask, patience).await });
         let made = made.await;
-        assert_matches!(made, Err(AdminError::CloneNotCut(_)));
+        assert_eq!(made.unwrap_err().reason, SnapshotCallError::CLONE_SOURCE_NOT_TAKEN_YET);
     });
 }
 
 mod long {
     use ballast_block::limits::CLONE_DEPTH_MAX;
     use ballast_cluster::{LeaseMode, Pool};
-    use ballast_node::admin::{LeaseAsk, RollbackAsk};
-    use ballast_node::node::Node;
+    use ballast_control::Node;
     use ballast_sim::ballast::{Exported, POOL, Sizes};
     use ballast_sim::scene::play;
 
@@ -345,10 +349,14 @@ mod long {
     }
 
     /// Asks without the history, whose oracle would have to read all of the snapshot.
-    async fn ask(scene: &Scene, taken: &Taken, ask: RollbackAsk) -> Result<Volume, AdminError> {
+    async fn ask(
+        scene: &Scene,
+        taken: &Taken,
+        ask: api::RollbackVolumeRequest,
+    ) -> Result<Volume, Error> {
         let (id, snapshot) = (taken.source.id, taken.name.clone());
-        let ask = RollbackAsk { snapshot, force: true, ..ask };
-        scene.ask(N1, move |node| async move { node.admin().roll_back(id, ask).await }).await
+        let ask = api::RollbackVolumeRequest { snapshot, force: true, ..ask };
+        scene.ask(N1, move |node| async move { node.control().roll_back(id, ask).await }).await
     }
 
     #[test]
@@ -356,11 +364,11 @@ mod long {
         holds(async |scene: Scene| {
             let (_, taken) = changed_since(&scene).await;
             rot(&scene, &places_of(&scene, 10), &[N1, N2, N3]).await;
-            ask(&scene, &taken, RollbackAsk::default()).await.unwrap();
+            ask(&scene, &taken, Default::default()).await.unwrap();
             let names_it =
                 |id| scene.member(id).progress().is_some_and(|it| it.damaged == Some(10));
             scene.until("the block is named", || scene.leader().is_some_and(names_it)).await;
-            let skipping = RollbackAsk { skip_damaged: true, ..RollbackAsk::default() };
+            let skipping = api::RollbackVolumeRequest { skip_damaged: true, ..Default::default() };
             ask(&scene, &taken, skipping).await.unwrap();
             until_rolled_back(&scene, 2).await;
             scene.level().await;
@@ -400,7 +408,7 @@ mod long {
             until_all(&scene, "the pools report", |state| state.pools().all(is_half_full)).await;
             let record = || scene.ballast.known_to(N1, taken.source.id).unwrap();
             let before = record().snapshot_revision;
-            let refusal = ask(&scene, &taken, RollbackAsk::default()).await.unwrap_err();
+            let refusal = ask(&scene, &taken, Default::default()).await.unwrap_err();
             assert!(refusal.to_string().contains("--from-snapshot"), "{refusal}");
             assert_eq!((record().snapshot_revision, record().rewrites.rollbacks()), (before, 0));
             write_blocks(&writer, 0..8).await;
@@ -424,8 +432,8 @@ mod long {
             let is_half_full = |it: &Pool| it.space.used_bytes > it.space.capacity_bytes / 2;
             until_all(&scene, "the pools report", |state| state.pools().all(is_half_full)).await;
             slow_all(&scene);
-            ask(&scene, &taken[0], RollbackAsk::default()).await.unwrap();
-            let refusal = ask(&scene, &taken[1], RollbackAsk::default()).await.unwrap_err();
+            ask(&scene, &taken[0], Default::default()).await.unwrap();
+            let refusal = ask(&scene, &taken[1], Default::default()).await.unwrap_err();
             assert!(refusal.to_string().contains("of other volumes"), "{refusal}");
         });
     }
@@ -483,18 +491,18 @@ mod long {
             }
             let (source, host) = (scene.source(), "reader");
             let (id, mode) = (source.id, LeaseMode::Readers);
-            let (by_force, seen_revision) = (None, None);
             let ask =
-                LeaseAsk { host: host.into(), mode, read_only: true, by_force, seen_revision };
-            let lease =
-                move |node: Node| async move { node.admin().acquire_lease_of(id, ask).await };
+                api::AcquireLeaseRequest { read_only: true, ..lease_request(host, mode, false) };
+            let lease = move |node: Node| async move {
+                node.control().acquire_lease(id, LeaseOwner::Nobody, &ask).await
+            };
             scene.ask(N1, lease).await.unwrap();
             let copy =
                 scene.in_time("it is copied", scene.history().clone_volume(&source, 0)).await;
             scene.use_volume(&copy.expect("nothing stands against a copy"));
             assert!(!is_flattened_unasked(&scene).await);
             let release = move |node: Node| async move {
-                node.admin().release_lease(&id.to_string(), host, None, None).await
+                node.control().release_named(&id.to_string(), host, None, None).await
             };
             assert_eq!(scene.ask(N1, release).await, Ok(true));
             assert!(is_flattened_unasked(&scene).await);

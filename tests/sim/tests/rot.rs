@@ -6,10 +6,11 @@ use std::path::Path;
 
 use ballast_block::{BlockRange, GroupId, NodeId, ReplicaId, ShardId};
 use ballast_cluster::health::Role;
-use ballast_node::node::Node;
+use ballast_control::Node;
 use ballast_raft_store::format::batch::Batch;
 use ballast_raft_store::format::vote_slot::SlotNumber;
 use ballast_raft_store::stream::StreamId;
+use ballast_sim::admin::ByName;
 use ballast_sim::ballast::{POOL, Sizes, volume_name};
 use ballast_sim::env::disk::{DiskFaults, DiskImage};
 use ballast_sim::machine::Crash;
@@ -183,7 +184,7 @@ async fn an_entry_rots_on_two(scene: Scene) {
     let write = second.write(BLOCKS).within(30_000).await;
     assert_eq!(write, Some(Outcome::Done), "one has a whole copy");
     scene.read_back(N2).await;
-    let verify = |node: Node| async move { node.admin().verify_volume(&volume_name(0), 0).await };
+    let verify = |node: Node| async move { node.control().verify_volume(&volume_name(0), 0).await };
     let told = scene.ask(N2, verify).await.expect("all is well");
     assert_eq!((told.unrepaired.len(), told.differing.len()), (0, 0), "{told:?}");
     scene.end().await;
@@ -551,7 +552,7 @@ async fn a_damaged_replica_is_handed_the_lead(scene: Scene) {
     };
     futures_util::join!(found, scene.until("its map is found damaged", is_damaged));
     let name = volume_name(scene.volume());
-    let asked = scene.ask(N1, |node| async move { node.admin().move_leader(&name, N3).await });
+    let asked = scene.ask(N1, |node| async move { node.control().move_leader(&name, N3).await });
     let watched = async {
         for _ in 0..1_500 {
             assert!(!is_damaged() || scene.leader() != Some(N3), "it leads without its map");

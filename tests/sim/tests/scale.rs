@@ -1,8 +1,9 @@
 //! Clusters with many nodes and a large state. `simulate --scale` runs the full size.
 
 use ballast_block::NodeId;
+use ballast_control::Node;
 use ballast_env::knobs::Knob;
-use ballast_node::node::Node;
+use ballast_sim::admin::ByName;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::machine::Crash;
 use ballast_sim::scale;
@@ -21,7 +22,7 @@ fn a_state_in_parts_arrives_whole_though_its_senders_restart() {
             scene.world.set_knobs([(Knob::StatePartBytes, 64)].into());
             let (late, senders) = (NodeId(3), [NodeId(1), NodeId(2)]);
             scene.machine(late).crash(Crash::PowerLoss);
-            let create = async |it: Node| it.admin().create_volume("new", 1 << 20, 1).await;
+            let create = async |it: Node| it.control().create_empty("new", 1 << 20, 1).await;
             scene.ask(NodeId(1), create).await.expect("two of three run");
             purge_logs(&scene).await;
             slow_down(&scene, late, 1_000);

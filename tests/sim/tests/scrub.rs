@@ -11,6 +11,7 @@ use ballast_node::repair::Side;
 use ballast_raft_store::format::batch::Batch;
 use ballast_raft_store::replica::{DiffChange, DiffRecord, ResyncBase};
 use ballast_raft_store::stream::StreamId;
+use ballast_sim::admin::ByName;
 use ballast_sim::ballast::{POOL, Sizes, volume_name};
 use ballast_sim::env::disk::DiskImage;
 use ballast_sim::env::network::Link;
@@ -172,7 +173,8 @@ async fn plant_at_3(scene: &Scene, block: u64) {
 /// The differing blocks and each replica's version, as reported to an administrator.
 async fn sides(scene: &Scene, through: NodeId) -> Vec<(u64, Vec<Side>)> {
     let name = volume_name(0);
-    let told = scene.ask(through, |node| async move { node.admin().verify_volume(&name, 0).await });
+    let told =
+        scene.ask(through, |node| async move { node.control().verify_volume(&name, 0).await });
     let told = told.await.expect("all is well");
     assert_eq!((told.next, told.left_out.len(), told.unrepaired.len()), (None, 0, 0));
     told.differing.into_iter().map(|it| (it.block, it.sides)).collect()
@@ -283,7 +285,7 @@ async fn damage_is_remembered(scene: Scene) {
     let unrepaired = || [N1, N2, N3].map(|it| scene.node(it).admin().scrubbed().unrepaired);
     restart().await;
     let name = volume_name(0);
-    let told = scene.ask(N1, |node| async move { node.admin().verify_volume(&name, 0).await });
+    let told = scene.ask(N1, |node| async move { node.control().verify_volume(&name, 0).await });
     assert!(!told.await.unwrap().unrepaired.is_empty());
     assert_eq!(unrepaired(), [1, 1, 1]);
     restart().await;
@@ -366,8 +368,8 @@ async fn all_is_well_under_load(scene: Scene) {
         let compared = async {
             while !over.get() {
                 let name = volume_name(0);
-                let told =
-                    scene.ask(N2, |node| async move { node.admin().verify_volume(&name, 0).await });
+                let told = scene
+                    .ask(N2, |node| async move { node.control().verify_volume(&name, 0).await });
                 assert_eq!(told.await.expect("two of three are there").differing, []);
             }
         };
@@ -402,7 +404,7 @@ async fn one_is_behind(scene: Scene) {
     for through in [N1, N3] {
         let name = volume_name(0);
         let told =
-            scene.ask(through, |node| async move { node.admin().verify_volume(&name, 0).await });
+            scene.ask(through, |node| async move { node.control().verify_volume(&name, 0).await });
         let told = told.await.expect("two of three can be compared").left_out;
         assert!(told.keys().eq([&N1]), "{through}: {told:?}");
     }
@@ -461,7 +463,7 @@ async fn damage_is_overwritten_during_a_scrub(scene: Scene) {
     for at in payload_on(&scene, N1) {
         assert!(scene.world.disk(N1).rot(Path::new(POOL), at));
     }
-    let verify = scene.ask(N1, |node| async move { node.admin().verify_volume(&name, 0).await });
+    let verify = scene.ask(N1, |node| async move { node.control().verify_volume(&name, 0).await });
     let overwrite = async {
         scene.world.sleep_ms(500).await;
         writer.must_write(BLOCKS).await;

@@ -51,7 +51,7 @@ impl Host<'_> {
     async fn new(scene: &Scene) -> Host<'_> {
         let host = leased(scene, LeaseMode::SingleNodeWriter).await;
         scene.world.keyring().give(host.id(), None);
-        let volume = scene.node(NODE).admin().find_volume(&volume_name(0)).unwrap().id;
+        let volume = scene.node(NODE).control().find_volume(&volume_name(0)).unwrap().id;
         let subsystem = Subsystem { volume, lease: host.epoch() }.to_string();
         let name = host_nqn(&format!("host-{}", host.id().0));
         let connect =

@@ -5,11 +5,11 @@ use std::time::Duration;
 use ballast_block::{BlockRange, ClusterId, NodeId};
 use ballast_cluster::security::Traffic;
 use ballast_cluster::{LeaseMode, LeaseOwner};
+use ballast_control::Node;
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::{LeaseAsk, security};
-use ballast_node::node::Node;
 use ballast_node::security::Caller;
 use ballast_secure::Identity;
+use ballast_sim::admin::lease_request;
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::{Crash, MachineOptions};
 use ballast_sim::oracle::Outcome;
@@ -75,20 +75,20 @@ fn plain(scene: &Scene, traffic: Traffic) -> u32 {
 }
 
 async fn require(scene: &Scene, traffic: Traffic, on: bool) {
-    let ask = async move |it: Node| security::require(it.admin(), traffic, on).await;
+    let ask = async move |it: Node| it.control().require_tls(traffic, on).await;
     scene.ask(FIRST, ask).await.unwrap();
     scene.world.sleep_ms(500).await;
 }
 
 pub async fn revoke(scene: &Scene, identity: &str) -> Result<(), String> {
     let identity: Identity = identity.parse().unwrap();
-    let ask = async move |it: Node| security::revoke(it.admin(), &identity).await;
+    let ask = async move |it: Node| it.control().revoke(&identity).await;
     scene.ask(FIRST, ask).await.map_err(|error| error.to_string())
 }
 
 async fn readmit(scene: &Scene, identity: &str) {
     let identity: Identity = identity.parse().unwrap();
-    let ask = async move |it: Node| security::readmit(it.admin(), &identity, None).await;
+    let ask = async move |it: Node| it.control().readmit(&identity, None).await;
     assert_eq!(scene.ask(FIRST, ask).await, Ok(true));
     scene.world.sleep_ms(500).await;
 }
@@ -272,11 +272,10 @@ async fn opens_expired(scene: &Scene, owner: LeaseOwner, ends_after: i64, by_nvm
     let lifetime = Duration::from_secs(now(scene).strict_add_signed(ends_after));
     keyring.give(host.id(), Some(keyring.issue("admin/a", 0, lifetime)));
     let (name, mode) = (format!("host-{}", host.id().0), LeaseMode::SingleNodeWriter);
-    let by_force = Some("it moves".to_owned());
-    let ask = LeaseAsk { host: name, mode, read_only: false, by_force, seen_revision: None };
+    let ask = lease_request(&name, mode, true);
     let grant = async move |it: Node| {
-        let volume = it.admin().find_volume(&volume_name(0))?.id;
-        it.admin().acquire_lease_for(owner, volume, ask).await
+        let volume = it.control().find_volume(&volume_name(0))?.id;
+        it.control().acquire_lease(volume, owner, &ask).await
     };
     scene.ask(FIRST, grant).await.unwrap();
     assert!(host.take_lease(FIRST, mode, false, 10_000).await, "it has that lease already");
@@ -319,11 +318,10 @@ async fn writes_on(scene: &Scene, identity: &str, owner: Option<LeaseOwner>, nvm
     let files = keyring.issue(&identity.replace("NAME", &name), 0, lifetime);
     keyring.give(host.id(), Some(files));
     if let Some(owner) = owner {
-        let ask =
-            LeaseAsk { host: name, mode, read_only: false, by_force: None, seen_revision: None };
+        let ask = lease_request(&name, mode, false);
         let grant = async move |it: Node| {
-            let volume = it.admin().find_volume(&volume_name(0))?.id;
-            it.admin().acquire_lease_for(owner, volume, ask).await
+            let volume = it.control().find_volume(&volume_name(0))?.id;
+            it.control().acquire_lease(volume, owner, &ask).await
         };
         scene.ask(FIRST, grant).await.unwrap();
         assert!(host.take_lease(FIRST, mode, false, 10_000).await, "it has that lease already");

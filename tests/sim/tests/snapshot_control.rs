@@ -4,10 +4,17 @@
 use std::path::Path;
 use std::time::Duration;
 
+use ballast_api::v1 as api;
 use ballast_block::{BlockRange, NodeId, ShardId};
+use ballast_cluster::Error;
 use ballast_cluster::health::Role;
 use ballast_cluster::{Snapshot, SnapshotPhase, Volume};
-use ballast_node::admin::{AdminError, CloneAsk, CloneSource, Placing, READY_MAX};
+use ballast_control::control::READY_MAX;
+use ballast_control::error::LookupError;
+use ballast_control::snapshots::SnapshotCallError;
+use ballast_sim::admin::CloneSource;
+use ballast_sim::admin::clone_request;
+use ballast_sim::admin::volume_near;
 use ballast_sim::ballast::{POOL, Sizes, volume_name};
 use ballast_sim::env::network::Link;
 use ballast_sim::machine::Crash;
@@ -42,10 +49,13 @@ async fn snapshot_within(
     (id, limit): (NodeId, Duration),
     volume: &str,
     name: &str,
-) -> Result<Snapshot, AdminError> {
+) -> Result<Snapshot, Error> {
     let (volume, name) = (volume.to_owned(), name.to_owned());
     scene
-        .ask(id, |node| async move { node.admin().create_snapshot(&volume, &name, limit).await })
+        .ask(
+            id,
+            |node| async move { node.control().create_snapshot(None, &volume, &name, limit).await },
+        )
         .await
 }
 
@@ -57,27 +67,26 @@ async fn snapshot(scene: &Scene, id: NodeId, name: &str) -> Snapshot {
 
 async fn delete(scene: &Scene, id: NodeId, name: &'static str) {
     let deleted =
-        scene.ask(id, |node| async move { node.admin().delete_snapshot(name, false).await });
-    assert_eq!(deleted.await, Ok(true));
+        scene.ask(id, |node| async move { node.control().delete_snapshot(name, false).await });
+    assert!(deleted.await.unwrap().is_some());
 }
 
 async fn delete_volume(scene: &Scene, id: NodeId, name: &str) {
     let name = name.to_owned();
-    let deleted = scene.ask(id, |node| async move { node.admin().delete_volume(&name).await });
+    let deleted = scene.ask(id, |node| async move { node.control().delete_volume(&name).await });
     assert_eq!(deleted.await, Ok(true));
 }
 
 fn phase(scene: &Scene, id: NodeId, name: &str) -> Option<SnapshotPhase> {
     let node = scene.ballast.running(id)?;
-    node.admin().find_snapshot(name).ok().map(|snapshot| snapshot.phase)
+    node.control().find_snapshot(name).ok().map(|snapshot| snapshot.phase)
 }
 
 async fn volume_on(scene: &Scene, name: &'static str, nodes: [u32; 3]) -> Volume {
     let made = scene.ask(N1, |node| async move {
-        let admin = node.admin();
-        let placing = Placing { preferred: nodes.map(NodeId).into(), ..Placing::default() };
-        let made = admin.create_volume_near(name, 1 << 20, 3, placing, READY_MAX);
-        let made = made.await?;
+        let admin = node.control();
+        let placing = nodes.map(NodeId);
+        let made = admin.create_volume(&volume_near(name, 1 << 20, 3, &placing), READY_MAX).await?;
         admin.move_leader(name, N1).await.map(|()| made)
     });
     made.await.expect("all is well")
@@ -116,17 +125,17 @@ async fn one_has_no_majority(scene: Scene) {
     // Within its lease node 1 would propose the cut at once, and that entry might survive.
     scene.world.sleep_ms(1_000).await;
     scene
-        .ask(N1, |node| async move { node.admin().hear_all().await })
+        .ask(N1, |node| async move { node.control().read_barrier().await })
         .await
         .expect("three of five");
     for name in ["kept", "dropped"] {
         let late = snapshot_within(&scene, (N1, AT_ONCE), "stuck", name).await;
-        assert_eq!(late, Err(AdminError::SnapshotNotReady(name.to_owned())));
+        assert_eq!(late, Err(SnapshotCallError::SnapshotNotTakenYet(name.to_owned()).into()));
     }
     snapshot_within(&scene, (N1, AT_ONCE), "well", "other").await.expect("it waits for nobody");
     delete(&scene, N1, "dropped").await;
     delete_volume(&scene, N1, "stuck").await;
-    let asked_at_ms = scene.node(N1).admin().find_snapshot("kept").unwrap().created_at_ms;
+    let asked_at_ms = scene.node(N1).control().find_snapshot("kept").unwrap().created_at_ms;
     scene.world.sleep_ms(5_000).await;
 
     scene.heal();
@@ -134,13 +143,19 @@ async fn one_has_no_majority(scene: Scene) {
     let kept = snapshot_within(&scene, (N1, READY_MAX), "stuck", "kept").await.expect("a retry");
     assert!(kept.created_at_ms >= asked_at_ms + 5_000, "it has the time of its request");
     let snapshots = || {
-        scene.node(N1).volume_group(stuck.group_id).expect("it runs").state().snapshots().clone()
+        scene
+            .node(N1)
+            .volume_group(stuck.part.group_id)
+            .expect("it runs")
+            .state()
+            .snapshots()
+            .clone()
     };
     scene.until("node 1 has applied it", || snapshots().has_ended()).await;
     assert!(snapshots().iter().map(|(id, _)| id).eq([kept.id]));
-    let ask = |node: ballast_node::node::Node| async move {
-        node.admin().hear_all().await?;
-        node.admin().snapshot_bytes(stuck.id).await
+    let ask = |node: ballast_control::Node| async move {
+        node.control().read_barrier().await?;
+        node.control().snapshot_bytes(stuck.id).await
     };
     assert_eq!(scene.ask(NodeId(5), ask).await, Ok([(kept.id, 0)].into()), "without a replica");
     delete(&scene, N1, "kept").await;
@@ -174,10 +189,9 @@ fn a_leader_that_is_cut_off_from_the_cluster_hands_over_for_a_snapshot() {
     }
 }
 
-async fn clone(scene: &Scene, name: &str, source: CloneSource) -> Result<Volume, AdminError> {
-    let (name, placing) = (name.to_owned(), Default::default());
-    let ask = CloneAsk { name, source, size_bytes: None, replicas: None, placing };
-    scene.ask(N2, |node| async move { node.admin().clone_volume(ask, READY_MAX).await }).await
+async fn clone(scene: &Scene, name: &str, source: CloneSource) -> Result<Volume, Error> {
+    let ask = clone_request(name, source);
+    scene.ask(N2, |node| async move { node.control().create_volume(&ask, READY_MAX).await }).await
 }
 
 async fn repeated_clones(scene: Scene) {
@@ -197,11 +211,12 @@ async fn repeated_clones(scene: Scene) {
     delete_volume(&scene, N2, "first").await;
     assert_eq!(clone(&scene, "second", of_volume).await.map(|it| it.id), Ok(second.id));
     let unknown = clone(&scene, "third", of_snapshot).await;
-    assert_eq!(unknown, Err(AdminError::SnapshotUnknown("s".to_owned())));
+    assert_eq!(unknown, Err(LookupError::SnapshotNotFound("s".to_owned()).into()));
 
     scene.start_node(N3);
     let is_whole = || {
-        let member = scene.ballast.running(N3).and_then(|node| node.volume_group(second.group_id));
+        let member =
+            scene.ballast.running(N3).and_then(|node| node.volume_group(second.part.group_id));
         member.is_some_and(|it| it.group().is_whole() && it.group().applied_id().is_some())
     };
     scene.until("the new pool has the clone and its base", is_whole).await;
@@ -233,7 +248,7 @@ async fn the_cluster_goes_back(scene: Scene) {
 async fn is_compared(scene: &Scene, id: NodeId, stray: &Snapshot, lost: &'static str) {
     let adopted = format!("recovered-{}", stray.id);
     scene.until("it is adopted", || phase(scene, id, &adopted).is_some()).await;
-    let found = scene.node(id).admin().find_snapshot(&adopted).expect("it was there");
+    let found = scene.node(id).control().find_snapshot(&adopted).expect("it was there");
     assert_eq!((found.phase, found.sequence), (SnapshotPhase::Ready, stray.sequence));
     assert_eq!(phase(scene, id, lost), Some(SnapshotPhase::Lost));
     assert_eq!(phase(scene, id, "kept"), Some(SnapshotPhase::Ready));
@@ -262,10 +277,9 @@ fn a_recovered_cluster_learns_from_the_volume_that_it_is_encrypted() {
         scene.start_node(N3);
         scene.until("it is back", || scene.is_ready(N3)).await;
         let (name, source) = ("copy".to_owned(), CloneSource::Volume(volume_name(scene.volume())));
-        let placing = Placing::default();
-        let ask = CloneAsk { name, source, size_bytes: None, replicas: Some(1), placing };
-        let made =
-            scene.ask(N3, |node| async move { node.admin().clone_volume(ask, READY_MAX).await });
+        let ask = api::CreateVolumeRequest { replicas: 1, ..clone_request(&name, source) };
+        let made = scene
+            .ask(N3, |node| async move { node.control().create_volume(&ask, READY_MAX).await });
         assert!(made.await.expect("it is made").encryption.is_some(), "the clone is plain");
     });
 }
@@ -316,17 +330,17 @@ fn a_late_request_does_not_bring_back_a_released_snapshot_lease() {
         let abandoned = scene.ask(slow, |node| async move {
             tokio::select! {
                 biased;
-                _ = node.admin().acquire_snapshot_lease("s", "backup") => panic!("it is not late"),
+                _ = node.control().acquire_snapshot_lease("s", "backup") => panic!("it is not late"),
                 () = world.sleep_ms(20) => {}
             }
         });
         abandoned.await;
         let released = scene.ask(leader, |node| async move {
-            node.admin().acquire_snapshot_lease("s", "backup").await?;
-            node.admin().release_snapshot_lease("s", "backup", None).await
+            node.control().acquire_snapshot_lease("s", "backup").await?;
+            node.control().release_snapshot_lease("s", "backup", None).await
         });
         assert_eq!(released.await, Ok(true));
         scene.world.sleep_ms(2_000).await;
-        assert!(scene.node(leader).admin().find_snapshot("s").unwrap().leases.is_empty());
+        assert!(scene.node(leader).control().find_snapshot("s").unwrap().leases.is_empty());
     });
 }

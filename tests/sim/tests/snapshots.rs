@@ -6,8 +6,8 @@ use std::path::Path;
 
 use ballast_block::{BlockRange, NodeId, ShardId};
 use ballast_cluster::LeaseMode;
+use ballast_control::Node;
 use ballast_env::planted::PlantedBug;
-use ballast_node::node::Node;
 use ballast_sim::ballast::{POOL, Sizes};
 use ballast_sim::host::nbd::{Command, NbdError};
 use ballast_sim::machine::Crash;
@@ -104,7 +104,7 @@ fn every_node_exports_a_snapshot_read_only_at_its_own_size() {
         let taken = scene.snapshot().await;
         write_blocks(&writer, 0..8).await;
         let grow = |node: Node| async move {
-            node.admin().resize_volume(&source.id.to_string(), 8 << 20).await
+            node.control().resize_volume(&source.id.to_string(), 8 << 20).await
         };
         let grown = scene.ballast.call(&scene.world, N1, ShardId(1), grow).await;
         grown.expect("it runs").expect("it grows");

@@ -1,7 +1,8 @@
 //! A node whose first pool does not open serves its other pools (docs/decisions/0033-stand-in.md).
 
 use ballast_block::{BlockRange, NodeId, ShardId};
-use ballast_node::node::Node;
+use ballast_control::Node;
+use ballast_sim::admin::ByName;
 use ballast_sim::ballast::{Sizes, pool_of};
 use ballast_sim::env::disk::{DiskFaults, DiskImage};
 use ballast_sim::machine::Crash;
@@ -114,15 +115,15 @@ fn a_stand_in_has_no_vote_and_gets_no_replica() {
     holds(3, async |scene| {
         let disk = pull_first_disk(scene, N1);
         until_it_stands_in(scene, N1).await;
-        let create = async |it: Node| it.admin().create_volume("new", 1 << 20, 3).await;
+        let create = async |it: Node| it.control().create_empty("new", 1 << 20, 3).await;
         scene.ask(N2, create).await.expect("node 1 has another pool");
         let (state, stand_in) = (state(scene), scene.ballast.stand_in(N1).expect("it runs"));
-        let group_id = state.volume_by_name("new").expect("it is made").group_id;
+        let group_id = state.volume_by_name("new").expect("it is made").part.group_id;
         assert!(state.replicas_of(group_id).any(|it| state.place_of(it) == N1.at(SECOND)));
         scene.world.sleep_ms(20_000).await;
         let [own] = &stand_in.pool().replicas()[..] else { panic!("it has one of a volume") };
         assert!(!own.is_voter());
-        scene.ask(N2, async |it: Node| it.admin().delete_volume("new").await).await.unwrap();
+        scene.ask(N2, async |it: Node| it.control().delete_volume("new").await).await.unwrap();
         put_back(scene, N1, &disk).await;
     });
 }
@@ -137,12 +138,12 @@ fn a_first_pool_that_fails_under_load_is_replaced_while_the_second_serves() {
             only,
             ..Default::default()
         });
-        scene.ask(N2, async |it: Node| it.admin().cordon(N2, true).await).await.unwrap();
+        scene.cordon(N2, N2, true).await.unwrap();
         scene.until("the process ends", || !scene.machine(N1).is_running()).await;
         pull_first_disk(scene, N1);
         until_it_stands_in(scene, N1).await;
         assert_eq!(scene.machine(N1).starts(), starts + 1);
-        scene.ask(N2, async |it: Node| it.admin().cordon(N2, false).await).await.unwrap();
+        scene.cordon(N2, N2, false).await.unwrap();
 
         scene.replace_pool(N1, FIRST, pool).await;
         let host = scene.host();

@@ -8,8 +8,8 @@ use std::time::Duration;
 use ballast_block::{GroupId, NodeId};
 use ballast_cluster::health::Observation;
 use ballast_cluster::{LeaseMode, nodes, stops};
+use ballast_control::Node;
 use ballast_env::planted::PlantedBug;
-use ballast_node::node::Node;
 use ballast_sim::ballast::{Act, Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, fails, play};
@@ -47,13 +47,17 @@ fn rests(scene: &Scene, id: NodeId) -> bool {
 
 fn leads(scene: &Scene, id: NodeId) -> usize {
     let seen = seen(scene);
-    seen.state.volumes().filter(|it| seen.leader(it.group_id).is_some_and(|it| it.0 == id)).count()
+    seen.state
+        .volumes()
+        .filter(|it| seen.leader(it.part.group_id).is_some_and(|it| it.0 == id))
+        .count()
 }
 
 async fn ask(scene: &Scene, id: NodeId, seconds: u64) -> Result<(), String> {
     let (seen, lasts) = (seen(scene), Duration::from_secs(seconds));
-    let begin =
-        async move |it: Node| it.admin().begin_maintenance(&seen, [id].into(), lasts, false).await;
+    let begin = async move |it: Node| {
+        it.control().begin_maintenance(&seen, [id].into(), lasts, false).await
+    };
     scene.ask(id, begin).await.map_err(|error| error.to_string())
 }
 
@@ -74,7 +78,7 @@ fn a_maintenance_in_which_the_first_disk_is_replaced_ends_with_its_vote() {
         scene.start_node(id);
         scene.until("the maintenance ends", || !rests(&scene, id)).await;
         scene.machine(NodeId(2)).crash(Crash::PowerLoss);
-        scene.ask(id, async |it: Node| it.admin().hear_all().await).await.expect("two vote");
+        scene.ask(id, async |it: Node| it.control().read_barrier().await).await.expect("two vote");
         scene.end().await;
     });
 }
@@ -238,7 +242,7 @@ fn a_leader_stays_where_an_administrator_has_put_it() {
         assert_eq!(scene.leader(), Some(chosen));
 
         let stay =
-            async move |it: Node| it.admin().choose_leader(&volume_name(0), Some(chosen)).await;
+            async move |it: Node| it.control().choose_leader(&volume_name(0), Some(chosen)).await;
         scene.ask(chosen, stay).await.unwrap();
         let host = scene.host();
         host.attach(NodeId(1)).await;

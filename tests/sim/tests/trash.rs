@@ -6,9 +6,8 @@ use ballast_block::attributes::Attribute::KeepDeleted;
 use ballast_block::{BlockRange, NodeId};
 use ballast_cluster::planner::Patience;
 use ballast_cluster::{nodes, trash};
+use ballast_control::Node;
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::trash::restore;
-use ballast_node::node::Node;
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
@@ -31,7 +30,10 @@ async fn delete_for(scene: &Scene, seconds: u64) {
     host.attach(N1).await;
     write_blocks(&host, 0..64).await;
     set(scene, KeepDeleted, Some(seconds)).await;
-    scene.ask(N1, async |it: Node| it.admin().delete_volume(&volume_name(0)).await).await.unwrap();
+    scene
+        .ask(N1, async |it: Node| it.control().delete_volume(&volume_name(0)).await)
+        .await
+        .unwrap();
     assert_ne!(host.write(BlockRange::new(0, 1)).within(1_000).await, Some(Outcome::Done));
 }
 
@@ -100,7 +102,7 @@ fn a_volume_in_the_trash_is_repaired_and_so_outlives_two_of_its_nodes() {
             scene.until_within(120_000, "it is repaired", is_empty).await;
         }
         scene
-            .ask(N1, async |it: Node| restore(it.admin(), &volume_name(0), None).await)
+            .ask(N1, async |it: Node| it.control().restore_volume(&volume_name(0), None).await)
             .await
             .unwrap();
         scene.read_back(N1).await;
@@ -112,7 +114,7 @@ fn a_volume_in_the_trash_is_repaired_and_so_outlives_two_of_its_nodes() {
 fn a_recovery_that_has_lost_a_restore_does_not_let_the_volume_expire() {
     play(0, sizes(3), None, async |scene| {
         let (survivor, lost) = (NodeId(3), [N1, NodeId(2)]);
-        let restore = async |it: Node| restore(it.admin(), &volume_name(0), None).await;
+        let restore = async |it: Node| it.control().restore_volume(&volume_name(0), None).await;
         delete_for(&scene, 20).await;
         scene.world.sleep_ms(1_000).await;
         scene.machine(survivor).crash(Crash::Kill);

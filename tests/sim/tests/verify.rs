@@ -1,8 +1,9 @@
 //! Verification covers all that a clone or a snapshot reads, and a failed read is reported.
 
 use ballast_block::NodeId;
-use ballast_node::node::Node;
+use ballast_control::Node;
 use ballast_node::repair::Verified;
+use ballast_sim::admin::ByName;
 use ballast_sim::ballast::volume_name;
 use ballast_sim::host::nbd::Command;
 use ballast_sim::scene::{Scene, play};
@@ -23,8 +24,8 @@ async fn lost(scene: &Scene, name: &str, is_snapshot: bool) -> Vec<u64> {
         let (mut at, mut blocks, mut bytes) = (Some(0), Vec::new(), 0);
         while let Some(from) = at {
             let piece: Verified = match is_snapshot {
-                true => node.admin().verify_snapshot(&name, from).await.expect("it is read"),
-                false => node.admin().verify_volume(&name, from).await.expect("it is read"),
+                true => node.control().verify_snapshot(&name, from).await.expect("it is read"),
+                false => node.control().verify_volume(&name, from).await.expect("it is read"),
             };
             assert!(piece.left_out.is_empty() && piece.next.is_none_or(|next| next > from));
             blocks.extend(piece.unrepaired.iter().map(|&(_, block)| block));

@@ -143,7 +143,7 @@ impl World {
         match self.cluster.apply(command) {
             Reply::Refused(refusal) => {
                 let message = refusal.to_string();
-                Err(match refusal.code() {
+                Err(match refusal.code {
                     Code::InvalidArgument => Status::invalid_argument(message),
                     Code::NotFound => Status::not_found(message),
                     Code::AlreadyExists => Status::already_exists(message),
@@ -151,6 +151,7 @@ impl World {
                     Code::ResourceExhausted => Status::resource_exhausted(message),
                     Code::Aborted => Status::aborted(message),
                     Code::OutOfRange => Status::out_of_range(message),
+                    code => unreachable!("apply never answers {code:?}"),
                 })
             }
             reply => Ok(reply),
@@ -184,7 +185,7 @@ impl World {
             created_at_ms: volume.created_at_ms,
             leader_node: leader,
             used_bytes: (leader != 0).then_some(volume.size_bytes / 8),
-            shard: volume.shard.0,
+            shard: volume.part.shard.0,
             lease_revision: Some(volume.lease_revision),
             leases: volume.leases.iter().map(|it| lease(volume, it)).collect(),
             ..Default::default()
@@ -290,7 +291,7 @@ impl World {
     /// What the nodes would do in the background.
     fn make_ready(&mut self, volume: &ballast_cluster::Volume) -> Result<(), Status> {
         if volume.phase == VolumePhase::Creating {
-            for &replica in &volume.replicas {
+            for &replica in &volume.part.replicas {
                 self.apply(Command::Replica(ReplicaCommand::Ready { replica }))?;
             }
             let former = self

@@ -5,11 +5,8 @@ use ballast_block::show::show_size;
 use ballast_cluster::Coded;
 use ballast_cluster::limits::JOB_CALL_BLOCKS_MAX;
 
-use crate::rewrites::OpenForWriting;
-
 #[derive(Debug, thiserror::Error, Coded)]
 #[code(FailedPrecondition)]
-
 pub enum BackupCallError {
     #[error("{}", match &.0[..] {
         [] => "the cluster knows no repository: start a worker, which tells it of its own \

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use ballast_api::v1::volume_source::Source as NamedSource;
 use ballast_api::{rpc, v1 as api};
-use ballast_cluster::backups::named::Handle;
+use ballast_cluster::backups::Handle;
 use ballast_cluster::backups::protocol::{ListedBackup, ListedSeries, Listing, Purpose, Question};
 use ballast_cluster::backups::{
     Ask, BackupCommand, BackupWork, CheckWork, Edit, EditWork, Id, Job, Repository, Work,

@@ -7,7 +7,6 @@ use ballast_cluster::backups::{
     Ask, BackupCommand, BackupError, BackupWork, Edit, Handle, Id, Job, NamedBackup, Outcome,
     Release, Work,
 };
-use ballast_cluster::volumes::handle;
 use ballast_cluster::{Code, Error};
 use ballast_secure::Role;
 

@@ -14,7 +14,7 @@ use ballast_cluster::backups::{
     BackupCommand, BackupError, FollowWork, Id, Job, PromoteWork, Series,
 };
 use ballast_cluster::limits::STANDBY_AGE_SECONDS_DEFAULT;
-use ballast_cluster::{ClusterState, SnapshotPhase, Volume};
+use ballast_cluster::{ClusterState, Error, SnapshotPhase, Volume};
 use ballast_env::planted::PlantedBug;
 use ballast_node::controller::{Controller, Requeue, Schedule};
 
@@ -318,7 +318,7 @@ async fn keep_up(control: &Control, volume: &Volume) -> bool {
         Ok(true) => String::new(),
         // What has failed before is over only when the job is done.
         Ok(false) => return true,
-        Err::<_>(error) => error.to_string(),
+        Err::<_, Error>(error) => error.to_string(),
     };
     let is_well = problem.is_empty();
     if volume.standby().is_some_and(|standby| standby.problem != problem) {

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use ballast_block::{NodeId, VolumeId};
 use ballast_cluster::backups::Id;
-use ballast_cluster::backups::schedules::find;
 use ballast_cluster::health::Observation;
 use ballast_cluster::notices::{Event, Notice};
 use ballast_cluster::replicas::Cause;
@@ -226,7 +225,7 @@ impl Control {
 
     /// A volume by name or id. By its id, also a deleted volume that stays in the trash or for its
     /// snapshots: that one is still repaired, so administrators must be able to look after it.
-    pub(crate) async fn look_up_any_volume(&self, name_or_id: &str) -> Result<Volume> {
+    pub async fn look_up_any_volume(&self, name_or_id: &str) -> Result<Volume> {
         let unknown = || volume_unknown(name_or_id);
         self.look_up(|state| state.find_any_volume(name_or_id).cloned().ok_or_else(unknown)).await
     }
@@ -240,7 +239,7 @@ impl Control {
         Ok(find_snapshot(&self.state(), name_or_id)?.1.clone())
     }
 
-    pub(crate) async fn look_up_snapshot(&self, name_or_id: &str) -> Result<Snapshot> {
+    pub async fn look_up_snapshot(&self, name_or_id: &str) -> Result<Snapshot> {
         self.look_up(|_| self.find_snapshot(name_or_id)).await
     }
 

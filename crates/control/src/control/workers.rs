@@ -8,7 +8,6 @@ use std::time::Duration;
 use ballast_cluster::Coded;
 use ballast_cluster::backups::Job;
 use ballast_cluster::backups::protocol::{Listen, Listing, Question};
-use ballast_cluster::backups::schedules::find;
 use ballast_env::Env;
 use ballast_env::clock::{Instant, timeout};
 

@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use ballast_cluster::backups::Outcome;
 use ballast_cluster::{Code, Error, Volume};
 use ballast_secure::AUDIT;
 

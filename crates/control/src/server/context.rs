@@ -10,7 +10,6 @@ use futures_util::future::join_all;
 
 use super::audit::AuditLine;
 use super::{Call, Origin, Server, ShardDown};
-use crate::backups::standby::work;
 use crate::control::{Control, Node};
 use crate::error::{RequestError, Result};
 use crate::report::StatusReport;

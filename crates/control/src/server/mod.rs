@@ -25,7 +25,6 @@ use prost::{DecodeError, Message};
 use tokio::sync::oneshot;
 
 use self::audit::AuditLine;
-use crate::backups::standby::work;
 use crate::control::Node;
 use crate::error::{RequestError, Result};
 use crate::status::Watcher;

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use ballast_block::Feature;
 use ballast_cluster::backups::Id;
-use ballast_cluster::backups::protocol::Cut;
 use ballast_cluster::snapshot_groups::{self, Begin, ConfirmedCut, Member, SnapshotGroupCommand};
 use ballast_cluster::{ClusterState, SnapshotPhase, Volume};
 use ballast_env::planted::PlantedBug;

@@ -434,6 +434,7 @@ impl Controller for PendingGroups {
 mod tests {
     use ballast_block::Sequence;
     use ballast_cluster::snapshot_groups::{Begin, Confirm, ConfirmedCut, SnapshotGroupCommand};
+    use ballast_cluster::snapshots::SnapshotCommand;
     use ballast_cluster::{Command, CutReport, SnapshotsApplied};
     use uuid::Uuid;
 

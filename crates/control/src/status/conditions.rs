@@ -1,7 +1,6 @@
 //! What each status reason of a volume means for its users, and the health that follows from that.
 
 use ballast_api::v1::{self as api, Effect};
-use ballast_cluster::pools::PoolCommand;
 use ballast_cluster::{ReplicaState, Volume, VolumePhase};
 
 use super::volumes::{UNAVAILABLE, all_maps_are_damaged, of_one};
@@ -55,6 +54,7 @@ fn effect(seen: &StatusReport, volume: &Volume, code: &str) -> Effect {
 #[cfg(test)]
 mod tests {
     use ballast_block::ShardId;
+    use ballast_cluster::pools::PoolCommand;
     use ballast_cluster::{Command, PoolSpace, PoolState};
     use ballast_node::groups::{NodeReportV1, ReplicaReportV1};
 

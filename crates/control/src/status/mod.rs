@@ -19,12 +19,11 @@ mod volumes;
 use ballast_api::v1 as api;
 use ballast_block::{GroupId, ShardId};
 use ballast_cluster::health::Provisioning;
-use ballast_cluster::pools::PoolCommand;
 use ballast_cluster::{PoolState, ReplicaState};
 use ballast_node::config::Contact;
 
-use super::ancestry::listed;
-use super::status_report::{StatusReport, count};
+use crate::report::ancestry::listed;
+use crate::report::{StatusReport, count};
 
 pub use nodes::removal_waits_for;
 use onsets::Onsets;
@@ -197,6 +196,7 @@ fn counts(status_report: &StatusReport) -> api::Counts {
 
 #[cfg(test)]
 mod tests {
+    use ballast_cluster::pools::PoolCommand;
     mod troubles;
 
     use ballast_block::{NodeId, PoolId};

@@ -118,7 +118,7 @@ fn creation_waits(status_report: &StatusReport, volume: &Volume) -> Option<api::
          volume and create it again; for a clone, see docs/guide/trouble.md before that",
         nodes.join(", ")
     );
-    (nodes.len() * 2 >= volume.replicas.len())
+    (nodes.len() * 2 >= volume.part.replicas.len())
         .then(|| reason(api::ClusterHealth::Ok, "creation-waits", &name, message))
 }
 

@@ -9,8 +9,7 @@ use std::time::Duration;
 use ballast_api::v1 as api;
 use ballast_block::VolumeId;
 use ballast_block::show::show_seconds;
-use ballast_cluster::replicas::{ReplicaCommand, Stage, other_pool};
-use ballast_cluster::volumes::VolumeCommand;
+use ballast_cluster::replicas::{Stage, other_pool};
 use ballast_cluster::{Replica, ReplicaState, Volume, VolumePhase};
 
 use super::reason;
@@ -119,6 +118,8 @@ fn cause(seen: &StatusReport, volume: &Volume, replica: &Replica) -> Option<Stri
 
 #[cfg(test)]
 mod tests {
+    use ballast_cluster::replicas::ReplicaCommand;
+    use ballast_cluster::volumes::VolumeCommand;
     use ballast_cluster::{Command, CreateVolume, Reply};
     use ballast_node::groups::NodeReportV1;
 
@@ -144,7 +145,7 @@ mod tests {
         else {
             panic!("not a volume")
         };
-        let replica = *state.replica(volume.replicas[0]).unwrap();
+        let replica = *state.replica(volume.part.replicas[0]).unwrap();
         for work in ["creation", "creation of a replica"] {
             let not_created = [(replica.id.0, "no slot".to_owned())].into();
             let (mut report, progress) = (status_report(state.clone()), Progress::default());

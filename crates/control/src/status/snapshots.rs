@@ -4,10 +4,6 @@ use std::collections::BTreeMap;
 
 use ballast_api::v1 as api;
 use ballast_block::show::{show_seconds, show_size};
-use ballast_cluster::pools::PoolCommand;
-use ballast_cluster::replicas::ReplicaCommand;
-use ballast_cluster::snapshots::SnapshotCommand;
-use ballast_cluster::volumes::VolumeCommand;
 use ballast_cluster::{SnapshotPhase, Volume, VolumePhase};
 
 use super::reason;
@@ -166,6 +162,10 @@ fn bases(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
 #[cfg(test)]
 mod tests {
     use ballast_block::{NodeId, PoolId, Sequence, ShardId, SnapshotId, VolumeId};
+    use ballast_cluster::pools::PoolCommand;
+    use ballast_cluster::replicas::ReplicaCommand;
+    use ballast_cluster::snapshots::SnapshotCommand;
+    use ballast_cluster::volumes::VolumeCommand;
     use ballast_cluster::{
         CloneVolume, ClusterState, Command, CutReport, PoolSpace, PoolState, Reply, RollbackVolume,
         SnapshotContent, SnapshotsApplied, Source,
@@ -310,7 +310,7 @@ mod tests {
         let counts = status(&status_report(state.clone())).counts.unwrap();
         assert_eq!((counts.volumes, counts.snapshots, counts.promised_bytes), (1, 1, 1 << 20));
 
-        let (group_id, replica) = (clone.part.group_id.0, clone.replicas[0].0);
+        let (group_id, replica) = (clone.part.group_id.0, clone.part.replicas[0].0);
         let report =
             ReplicaReportV1 { group_id, replica, base_missing: true, ..Default::default() };
         let report = NodeReportV1 { replicas: vec![report], ..Default::default() };
@@ -327,7 +327,7 @@ mod tests {
         let (state, source, clone) = with_a_clone();
         let of = |volume: &Volume| ReplicaReportV1 {
             group_id: volume.part.group_id.0,
-            replica: volume.replicas[0].0,
+            replica: volume.part.replicas[0].0,
             role_name: "leader".to_owned(),
             ..Default::default()
         };
@@ -352,7 +352,7 @@ mod tests {
             notes.into_iter().find(|note| note.code == "source-kept")
         };
         let mut creating = state.clone();
-        state.apply(Command::Replica(ReplicaCommand::Ready { replica: clone.replicas[0] }));
+        state.apply(Command::Replica(ReplicaCommand::Ready { replica: clone.part.replicas[0] }));
         state
             .apply(Command::Replica(ReplicaCommand::GroupFormed { group_id: clone.part.group_id }));
         assert_eq!(note_at(&mut state, 90 << 20), None, "the snapshot is still listed");

@@ -95,7 +95,7 @@ fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
                 "waits for the replica of its source there".to_owned()
             }
             _ if volume.part.is_switching() => "does not count while the volume switches to other replicas".to_owned(),
-            _ if volume.replicas.len() == 1 => "is the only copy, and is not whole: see its node's log".to_owned(),
+            _ if volume.part.replicas.len() == 1 => "is the only copy, and is not whole: see its node's log".to_owned(),
             (None, Some(_)) => "is behind, and catches up by itself".to_owned(),
         };
         format!("its replica on {} {how}", status_report.name_of(replica.node))

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ballast_block::NodeId;
 use ballast_cluster::nodes::{self, RosterCommand};
-use ballast_cluster::{Coded, Error, ClusterState, Command, Past, PoolState, Reply};
+use ballast_cluster::{ClusterState, Coded, Command, Error, Past, PoolState, Reply};
 use ballast_env::network::Address;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::Replica;
@@ -44,7 +44,9 @@ pub(crate) async fn answer(cluster: &ClusterGroup, links: &Links, inquiry: Inqui
     };
     match granted {
         Ok(ids) => (answer.node, answer.member) = ids,
-        Err(error) => (answer.refusal, answer.refusal_reason) = (error.message, error.reason.to_string()),
+        Err(error) => {
+            (answer.refusal, answer.refusal_reason) = (error.message, error.reason.to_string())
+        }
     }
     answer
 }
@@ -68,7 +70,7 @@ async fn stand_in(
 async fn grant(cluster: &ClusterGroup, command: RosterCommand) -> Result<(u32, u64), Error> {
     match cluster.propose(&Command::Roster(command)).await?.into_result()? {
         Reply::Joined { node, member } => Ok((node.0, member.0)),
-        
+
         reply => unreachable!("a request for a member id was answered {reply:?}"),
     }
 }

@@ -109,9 +109,9 @@ pub(super) async fn ask(
     }
     match request.ask(env, security, address).await {
         Ok((_, Some(answer))) if answer.refusal_reason == NodeError::NODE_REMOVED.as_str() => {
-Err(JoinError::Refused(format!("{}. {MAY_BE_OTHERS}", answer.refusal)))
-}
-Ok((_, Some(answer))) if answer.node == 0 => Err(JoinError::Refused(answer.refusal)),
+            Err(JoinError::Refused(format!("{}. {MAY_BE_OTHERS}", answer.refusal)))
+        }
+        Ok((_, Some(answer))) if answer.node == 0 => Err(JoinError::Refused(answer.refusal)),
         Ok((peer, Some(answer))) => {
             let (node, member) = (NodeId(answer.node), ReplicaId(answer.member));
             Ok(Grant { node, member, creation: peer.creation, founders: Vec::new() })

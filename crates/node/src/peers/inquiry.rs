@@ -91,9 +91,9 @@ pub struct AnswerV1 {
     pub member: u64,
     #[prost(string, tag = "7")]
     pub refusal: String,
-/// The stable reason of `refusal`, if the cluster group gave one. Release 0.2.0 sends none.
-#[prost(string, tag = "8")]
-pub refusal_reason: String,
+    /// The stable reason of `refusal`, if the cluster group gave one. Release 0.2.0 sends none.
+    #[prost(string, tag = "8")]
+    pub refusal_reason: String,
 }
 
 /// Inside the error of an inquiry whose connection was accepted: most likely by a node that hangs.

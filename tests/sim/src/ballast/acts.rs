@@ -1,6 +1,6 @@
 //! Carries out an [`Act`] of the nemesis on one shard of a node.
 
-use ballast_node::node::Node;
+use ballast_control::Node;
 use ballast_raft_store::replica::Replica;
 
 use crate::world::World;
@@ -27,9 +27,11 @@ pub(super) async fn carry_out(world: World, node: Node, act: Act) {
         Act::TakeLeads => {
             let volumes: Vec<_> = node.admin().cluster_state().volumes().cloned().collect();
             let own = node.identity().node;
-            let is_here = |it: &&_| node.admin().cluster_state().shard_for(own, it) == node.shard();
+            let is_here = |volume: &&ballast_cluster::Volume| {
+                node.admin().cluster_state().shard_for(own, &volume.part) == node.shard()
+            };
             for volume in volumes.iter().filter(is_here) {
-                let _ = node.admin().move_leader(&volume.name, own).await;
+                let _ = node.control().move_leader(&volume.name, own).await;
             }
         }
         Act::Stop => {

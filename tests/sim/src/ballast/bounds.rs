@@ -3,8 +3,8 @@
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
+use ballast_control::Node;
 use ballast_node::limits::{PEER_QUEUE_BYTES_MAX, READ_CACHE_BYTES};
-use ballast_node::node::Node;
 use ballast_raft_store::limits::{APPEND_BYTES_MAX, LOG_CACHE_BYTES_MAX, MAP_DELTA_BYTES_MAX};
 use ballast_volume::limits::GROUP_INFLIGHT_BYTES_MAX;
 

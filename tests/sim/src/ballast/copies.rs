@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use ballast_block::{NodeId, ShardId};
+use ballast_control::Node;
 use ballast_env::knobs::Knob;
 use ballast_env::network::Address;
-use ballast_node::node::Node;
 use ballast_node::shards;
 
 use super::{Ballast, PEER_PORT};
@@ -30,7 +30,7 @@ impl Ballast {
         config.peer_listen = Some(Address::Tcp(SocketAddr::new(ip_of(env.node()), PEER_PORT)));
         (config.nbd_listen, config.nvme_listen) = (Vec::new(), None);
         let only = shards::wirings(self.0.cluster, [ShardId(0)]).pop().expect("one was asked for");
-        Node::start_at(env.as_env(), config, only).await.expect("the copy is whole")
+        ballast_control::start(env.as_env(), config, only, None).await.expect("the copy is whole")
     }
 
     /// Starts copies of a node in a healthy cluster, and describes one that was wrongly admitted.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_cluster::{ClusterState, ReplicaState, Volume, VolumePhase, nodes};
-use ballast_node::node::Node;
+use ballast_control::Node;
 use ballast_raft_store::types::StoredMembership;
 
 use super::Ballast;
@@ -23,12 +23,16 @@ impl Ballast {
         let Some(state) = self.newest_state(world) else { return Some("no node runs".to_owned()) };
         let ready = || state.volumes().filter(|it| it.phase == VolumePhase::Ready);
         let is_complete = |it: &Volume| {
-            let mut all = state.all_replicas_of(it.group_id).filter(|it| Some(it.node) != rotten);
-            it.change().is_none()
-                && it.replicas.len() == it.replica_count as usize
+            let mut all =
+                state.all_replicas_of(it.part.group_id).filter(|it| Some(it.node) != rotten);
+            it.part.change().is_none()
+                && it.part.replicas.len() == it.replica_count as usize
                 && all.all(|replica| replica.state == ReplicaState::Ready)
         };
-        if let Some(Volume { name, group_id, changes, .. }) = ready().find(|it| !is_complete(it)) {
+        if let Some(Volume {
+            name, part: ballast_cluster::Part { group_id, changes, .. }, ..
+        }) = ready().find(|it| !is_complete(it))
+        {
             let all = state.all_replicas_of(*group_id).map(|it| (it.id, it.node, it.state));
             return Some(format!("{name} has {:?}, and {changes:?}", Vec::from_iter(all)));
         }

@@ -3,7 +3,7 @@
 
 use ballast_block::{NodeId, ShardId};
 use ballast_cluster::planner::changes::Wish;
-use ballast_node::node::Node;
+use ballast_control::Node;
 
 use super::Ballast;
 use crate::world::World;
@@ -18,7 +18,7 @@ impl Ballast {
             let next = ShardId((from.shard.0 + 1) % self.0.sizes.shards);
             let to = state.pools_of(from.node, next).next().expect("all pools serve").id;
             let ask = async move |node: Node| {
-                node.admin().change_replicas(id, Wish::Place { from, to }, false).await
+                node.control().change_replicas(id, Wish::Place { from, to }, false, false).await
             };
             let begun = self.call(world, NodeId(1), ShardId(0), ask).await.expect("it runs");
             begun.expect("a replica can move while all is well");
@@ -27,7 +27,7 @@ impl Ballast {
             node.admin()
                 .cluster_state()
                 .volumes()
-                .all(|it| it.all_replicas().eq(it.replicas.clone()))
+                .all(|it| it.part.all_replicas().eq(it.part.replicas.clone()))
         };
         while self.unsettled_replicas(world, None).is_some()
             || !self.all_running(world).all(has_moved)

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use ballast_block::{GroupId, ReplicaId};
-use ballast_node::node::Node;
+use ballast_control::Node;
 use ballast_raft_store::replica::{Health, Replica};
 use ballast_raft_store::types::{LogId, StoredMembership};
 

@@ -7,13 +7,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ballast_block::{ClusterId, GroupId, NodeId, ShardId};
+use ballast_cluster::Error;
 use ballast_cluster::domains::ZONE_LABEL;
 use ballast_cluster::planner::voters;
+use ballast_control::Node;
 use ballast_env::clock::Clock;
 use ballast_env::network::Address;
-use ballast_node::admin::AdminError;
 use ballast_node::config::{Contact, NodeConfig};
-use ballast_node::node::Node;
 use ballast_node::offline::join::{self, Grant};
 
 use super::{Ballast, PEER_PORT, Sizes, pool_of};
@@ -90,10 +90,10 @@ impl Ballast {
         through: NodeId,
         id: NodeId,
         dead: bool,
-    ) -> Option<Result<bool, AdminError>> {
+    ) -> Option<Result<bool, Error>> {
         let seen = if dead { Some(self.observation(world, through)?) } else { None };
         let remove = async move |node: Node| {
-            node.admin().remove_node(id, seen.as_ref(), Duration::from_secs(10)).await
+            node.control().remove_node(id, seen.as_ref(), Duration::from_secs(10)).await
         };
         let answer = self.call(world, through, ShardId(0), remove).await;
         world.note(format!("{id} is to be removed: {answer:?}"));

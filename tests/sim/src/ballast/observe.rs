@@ -3,8 +3,8 @@
 
 use ballast_block::{NodeId, ShardId};
 use ballast_cluster::health::Observation;
+use ballast_control::Node;
 use ballast_node::groups::Cover;
-use ballast_node::node::Node;
 
 use super::Ballast;
 use crate::coverage::Mark;

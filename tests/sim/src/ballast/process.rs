@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use ballast_block::{NodeId, ReplicaId, ShardId};
+use ballast_control::Node;
 use ballast_env::clock::Clock;
 use ballast_node::config::Scratch;
 use ballast_node::error::StartNodeError;
 use ballast_node::limits::STAND_IN_BYTES;
-use ballast_node::node::Node;
 use ballast_node::offline::format;
 use ballast_node::shards::{self, ShardWiring};
 use ballast_raft_store::pool::OpenPoolError;
@@ -71,9 +71,9 @@ impl Ballast {
             env.world().disk(id).restore_file(Path::new(SCRATCH), None);
             config.stand_in = Some(Scratch { path: SCRATCH.into(), create: Some(STAND_IN_BYTES) });
         }
-        let started = Node::start_at(env.as_env(), config, wiring).await;
+        let started = ballast_control::start(env.as_env(), config, wiring, None).await;
         let mut unusable = self.0.unusable.borrow_mut();
-        match started.as_ref().map_or_else(Some, Node::stands_in) {
+        match started.as_ref().map_or_else(Some, |node| node.stands_in()) {
             Some(StartNodeError::OpenPool {
                 path,
                 problem:

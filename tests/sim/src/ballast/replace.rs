@@ -1,10 +1,12 @@
 //! Replaces a disk as an administrator would, while other faults continue.
 
 use ballast_block::{NodeId, PoolId, ShardId};
+use ballast_cluster::Code;
 use ballast_cluster::PoolState;
-use ballast_node::admin::{AdminError, Replacement};
 
 use super::{Ballast, pool_of};
+use crate::admin::is_pool_kept;
+use crate::admin::member_of_successor;
 use crate::nemesis::start_if_down;
 use crate::world::World;
 
@@ -55,18 +57,16 @@ impl Ballast {
             };
             let sent = seen.clone();
             let asked = self.call(world, through, ShardId(0), move |node| async move {
-                node.admin().replace_pool(&sent, pool, false).await
+                node.control().replace_pool(&sent, pool, false).await
             });
             let member = match asked.await {
-                Some(Ok(Replacement::Member(member))) => Some(member),
-                Some(Ok(Replacement::NoMember)) => None,
-                Some(Ok(Replacement::Serves)) => unreachable!("{pool} has no successor yet"),
-                Some(Err(AdminError::PoolKept(_))) if objections < OBJECTIONS_MAX => {
+                Some(Ok(response)) => member_of_successor(&response),
+                Some(Err(error)) if is_pool_kept(&error) && objections < OBJECTIONS_MAX => {
                     objections += 1;
                     world.sleep_ms(AGAIN_MS).await;
                     continue;
                 }
-                Some(Err(refusal @ (AdminError::Refused(_) | AdminError::PoolKept(_)))) => {
+                Some(Err(refusal)) if refusal.code != Code::Unavailable => {
                     world.note(format!("{id} keeps {pool}: {refusal}"));
                     break;
                 }

@@ -136,7 +136,7 @@ fn statements(seen: &Observation) -> Vec<(GroupId, Statement, usize)> {
     let mut all: Vec<_> = in_sync.map(|it| (it.group_id, Statement::InSync(it.id), 1)).collect();
     let ready = || seen.state.volumes().filter(|it| it.phase == VolumePhase::Ready);
     let ok = ready().filter(|it| seen.redundancy(it) == Redundancy::Ok);
-    all.extend(ok.map(|it| (it.group_id, Statement::Ok, it.replica_count as usize)));
+    all.extend(ok.map(|it| (it.part.group_id, Statement::Ok, it.replica_count as usize)));
     for pool in seen.state.pools().filter(|it| seen.check_can_be_missed(it).is_ok()) {
         let statement = Statement::CanMiss(pool.id);
         for volume in ready().filter(|it| seen.counted(it).any(|it| it.pool == pool.id)) {

@@ -4,15 +4,17 @@
 use std::time::Duration;
 
 use ballast_block::{Epoch, ShardId, VolumeId};
+use ballast_cluster::Code;
+use ballast_cluster::Error;
+use ballast_cluster::LeaseOwner;
 use ballast_cluster::{LeaseMode, ReplicaState, Volume, VolumePhase};
+use ballast_control::Node;
 use ballast_env::clock::Clock;
-use ballast_node::admin::AdminError;
-use ballast_node::admin::LeaseAsk;
 use ballast_node::content::Content;
 use ballast_node::groups::ContentReply;
-use ballast_node::node::Node;
 
 use super::{Claim, Instance, PATIENCE_MS};
+use crate::admin::lease_request;
 use crate::env::SimEnv;
 use crate::rng::Rng;
 
@@ -54,7 +56,7 @@ impl Claim {
     ) -> Option<T> {
         let through = self.ballast.any_node(asking.rng);
         let known = self.ballast.known_to(through, volume)?;
-        let shard = known.shard;
+        let shard = known.part.shard;
         let call = |node: Node| call(node, known);
         asking.wait(self.ballast.call(&self.world, through, shard, call)).await
     }
@@ -71,18 +73,20 @@ impl Claim {
                 Ok(volume) => return Some(volume.id),
                 Err(error) => error,
             };
-            let other = node.admin().find_volume(&name).ok()?;
-            let differs = matches!(error, AdminError::Refused(_)) && other.size_bytes != bytes;
+            let other = node.control().find_volume(&name).ok()?;
+            let differs = error.code == Code::AlreadyExists && other.size_bytes != bytes;
             // The note `creation-waits` tells an administrator to start over.
             let is_stranded = {
                 let state = node.admin().cluster_state();
-                let lost =
-                    state.replicas_of(other.group_id).filter(|it| it.state == ReplicaState::Lost);
-                other.phase == VolumePhase::Creating && lost.count() * 2 >= other.replicas.len()
+                let lost = state
+                    .replicas_of(other.part.group_id)
+                    .filter(|it| it.state == ReplicaState::Lost);
+                other.phase == VolumePhase::Creating
+                    && lost.count() * 2 >= other.part.replicas.len()
             };
             if differs || is_stranded {
                 // If this fails, the next attempt to create retries it.
-                let _ = node.admin().delete_volume(&other.id.to_string()).await;
+                let _ = node.control().delete_volume(&other.id.to_string()).await;
             }
             None
         });
@@ -96,14 +100,14 @@ impl Claim {
             for lease in &volume.leases {
                 // A leased volume can't be deleted.
                 let _ = node
-                    .admin()
-                    .release_lease_of(&volume, &lease.host, Some(lease.epoch), None)
+                    .control()
+                    .release_lease(&volume, &lease.host, Some(lease.epoch), None)
                     .await;
             }
         });
         released.await;
         let deleted = self.ask(&asking, move |node| async move {
-            node.admin().delete_volume(&volume.to_string()).await
+            node.control().delete_volume(&volume.to_string()).await
         });
         matches!(deleted.await, Some(Ok(_)))
     }
@@ -116,15 +120,9 @@ impl Claim {
         host: &str,
         force: bool,
     ) -> Option<Epoch> {
-        let ask = LeaseAsk {
-            host: host.to_owned(),
-            mode: LeaseMode::SingleNodeWriter,
-            read_only: false,
-            by_force: force.then(|| "it moves".to_owned()),
-            seen_revision: None,
-        };
+        let ask = lease_request(host, LeaseMode::SingleNodeWriter, force);
         let taken = self.ask_about(asking, instance.id, |node, volume| async move {
-            node.admin().acquire_lease_of(volume.id, ask).await
+            node.control().acquire_lease(volume.id, LeaseOwner::Nobody, &ask).await
         });
         taken.await?.ok().map(|(_, lease)| lease.epoch)
     }
@@ -139,7 +137,7 @@ impl Claim {
     ) {
         let host = host.to_owned();
         let released = self.ask_about(asking, instance.id, |node, volume| async move {
-            let _ = node.admin().release_lease_of(&volume, &host, Some(epoch), None).await;
+            let _ = node.control().release_lease(&volume, &host, Some(epoch), None).await;
         });
         released.await;
     }
@@ -151,9 +149,9 @@ impl Claim {
         instance: &Instance,
         content: Content,
         epoch: Option<Epoch>,
-    ) -> Option<Result<ContentReply, AdminError>> {
+    ) -> Option<Result<ContentReply, Error>> {
         let said = self.ask_about(asking, instance.id, |node, volume| async move {
-            node.admin().set_volume_content(&volume, Some(content), epoch).await
+            node.control().set_volume_content(&volume, Some(content), epoch).await
         });
         said.await
     }

@@ -4,7 +4,7 @@
 
 use ballast_block::{NodeId, ShardId};
 use ballast_cluster::{ClusterState, ReplicaState, Volume};
-use ballast_node::node::Node;
+use ballast_control::Node;
 
 use super::small_pool::LARGE_POOL_BYTES;
 use super::{Cluster, Failure};
@@ -45,7 +45,7 @@ impl Cluster {
     /// Falls back to the ending that every cluster allows.
     pub(super) async fn end_with(&self, ending: Ending) -> Result<(), Failure> {
         let rng = self.world.rng("ending", 0);
-        let is_replicated = self.ballast.volumes().iter().all(|volume| volume.part.replicas >= 3);
+        let is_replicated = self.ballast.volumes().iter().all(|volume| volume.replicas >= 3);
         let (has_history, has_space) = (self.administrator.get().is_some(), self.plan.has_space());
         let is_everywhere =
             is_replicated && self.ballast.volumes().iter().all(|it| it.replicas == self.plan.nodes);
@@ -201,10 +201,10 @@ fn some_late<T: Copy>(rng: &Rng, all: &[T]) -> Vec<T> {
 /// Tries once to delete a volume's snapshots, and the volume if it is a clone.
 async fn delete(node: Node, volume: Volume) {
     for snapshot in volume.snapshots.iter().filter(|it| it.is_listed()) {
-        let _ = node.admin().delete_snapshot(&snapshot.id.to_string(), true).await;
+        let _ = node.control().delete_snapshot(&snapshot.id.to_string(), true).await;
     }
     if volume.ancestry.is_some() && volume.is_live() {
-        let _ = node.admin().delete_volume(&volume.id.to_string()).await;
+        let _ = node.control().delete_volume(&volume.id.to_string()).await;
     }
 }
 

@@ -4,10 +4,12 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use ballast_block::{NodeId, NodeShard, ShardId};
+use ballast_api::rpc;
+use ballast_api::v1 as api;
+use ballast_api::v1::change_replicas_request::Wish as Asked;
+use ballast_block::{NodeId, NodeShard};
 use ballast_cluster::planner::changes::Wish;
 use ballast_cluster::{ClusterState, Volume, VolumePhase};
-use ballast_node::node::Node;
 
 use super::turnover::Turnover;
 use crate::ballast::Ballast;
@@ -73,7 +75,7 @@ impl Mover {
         {
             return Some(left);
         }
-        let other = ready().find(|it| it.replica_count != count || it.change().is_some())?;
+        let other = ready().find(|it| it.replica_count != count || it.part.change().is_some())?;
         Some(format!("{} has {} replicas", other.name, other.replica_count))
     }
 
@@ -117,13 +119,27 @@ impl Mover {
 
     /// Asks once; `None` cancels. A refusal is no failure.
     async fn ask(&self, volume: &Volume, wish: Option<Wish>) {
-        let (id, through) = (volume.id, self.ballast.any_node(&self.rng));
-        let call = async move |node: Node| match wish {
-            Some(wish) => node.admin().change_replicas(id, wish, true).await,
-            None => node.admin().cancel_change(id).await,
+        let through = self.ballast.any_node(&self.rng);
+        let moved = |from: NodeId, to_pool| {
+            Asked::Move(api::ReplicaMove {
+                from_node: from.0.to_string(),
+                to_node: String::new(),
+                to_pool,
+            })
         };
-        let answer = self.ballast.call(&self.world, through, ShardId(0), call).await;
-        let answer = answer.map(|it| it.map(|it| (it.name, it.replicas, it.changes)));
+        let asked = match wish {
+            None => Asked::Cancel(true),
+            Some(Wish::Count(count)) => Asked::Count(count),
+            Some(Wish::Move { from, .. }) => moved(from, String::new()),
+            Some(Wish::Place { from, to }) => moved(from.node, to.to_string()),
+        };
+        let request = api::ChangeReplicasRequest {
+            volume: volume.id.to_string(),
+            wish: Some(asked),
+            with_source: true,
+            skip_verify: false,
+        };
+        let answer = self.ballast.serve::<rpc::ChangeReplicas>(&self.world, through, request).await;
         self.world.note(format!("{} is asked for {wish:?}: {answer:?}", volume.name));
     }
 }

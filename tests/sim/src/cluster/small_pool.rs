@@ -5,7 +5,7 @@ use std::rc::Rc;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{NodeId, ShardId};
 use ballast_cluster::Volume;
-use ballast_node::node::Node;
+use ballast_control::Node;
 
 use super::{Cluster, Failure};
 use crate::coverage::Mark;
@@ -40,7 +40,7 @@ impl Cluster {
         };
         let is_filled = || {
             let member = self.ballast.shard(id, shard);
-            let member = member.and_then(|it| it.volume_group(filler.group_id));
+            let member = member.and_then(|it| it.volume_group(filler.part.group_id));
             member.is_some_and(|it| it.group().replica().used_bytes_max() > FILLER_BYTES)
         };
         self.write_until(&oracle, (256, 0), "the filler is written", is_filled).await?;
@@ -57,7 +57,7 @@ impl Cluster {
         }
         self.read_back("read beside a small pool").await?;
         self.replace_with(id, shard, self.ballast.pool_bytes()).await?;
-        let delete = |node: Node| async move { node.admin().delete_volume(FILLER).await.is_ok() };
+        let delete = |node: Node| async move { node.control().delete_volume(FILLER).await.is_ok() };
         let other = *self.nodes.iter().find(|it| **it != id).expect("there are three");
         let deleting = async {
             while self.ballast.known_to(other, filler.id).is_some() {

@@ -2,10 +2,9 @@
 //! other addresses, and removes them, drained or dead. The first nodes stay, for the nemesis and
 //! the hosts. They lose and regain their votes, because the added ones are in other zones.
 
-use std::time::Duration;
-
+use ballast_api::rpc;
+use ballast_api::v1 as api;
 use ballast_block::NodeId;
-use ballast_node::node::Node;
 
 use crate::ballast::Ballast;
 use crate::machine::Crash;
@@ -72,20 +71,18 @@ impl Turnover {
     async fn maintain(&self) {
         let Self { ballast, world, rng, .. } = self;
         let (through, id) = (ballast.any_node(rng), ballast.any_node(rng));
-        let Some(seen) = ballast.observation(world, through) else { return };
-        let lasts = Duration::from_millis(rng.below(4_000));
-        let begin = async move |node: Node| {
-            node.admin().begin_maintenance(&seen, [id].into(), lasts, false).await
-        };
-        let answer = ballast.call(world, through, Default::default(), begin).await;
+        let (nodes, seconds) = (vec![id.0.to_string()], rng.below(5) as u32);
+        let request = api::SetMaintenanceRequest { nodes, seconds, force: false };
+        let answer = ballast.serve::<rpc::SetMaintenance>(world, through, request).await;
         world.note(format!("{id} is to be in maintenance: {answer:?}"));
     }
 
     /// Drains a node, and removes it if it is empty.
     async fn retire(&self, id: NodeId) {
         let Self { ballast, world, rng, .. } = self;
-        let drain = async move |node: Node| node.admin().drain(id).await;
-        ballast.call(world, ballast.any_node(rng), Default::default(), drain).await;
+        let request = api::DrainNodeRequest { node: id.0.to_string() };
+        let _may_be_repeated =
+            ballast.serve::<rpc::DrainNode>(world, ballast.any_node(rng), request).await;
         self.remove(id, false).await;
     }
 

@@ -4,17 +4,24 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use ballast_api::rpc;
+use ballast_api::rpc::Rpc;
+use ballast_api::v1 as api;
+use ballast_block::NodeId;
 use ballast_block::key::DEFAULT_KEY;
 use ballast_block::{Epoch, ShardId, SnapshotId};
-use ballast_cluster::Volume;
-use ballast_node::admin::keys;
-use ballast_node::admin::{AdminError, CloneAsk, CloneSource, RollbackAsk};
-use ballast_node::node::Node;
+use ballast_cluster::Code;
+use ballast_cluster::Error;
+use ballast_control::Node;
+use ballast_control::error::RequestError;
+use ballast_control::keys;
 
 use super::{History, Source, Taken, source_of};
+use crate::admin::CloneSource;
+use crate::admin::clone_request;
 use crate::ballast::volume_name;
 
-/// How long a node may wait for a snapshot or a clone to be ready.
+/// How long a node may wait for a clone to be ready.
 const READY_MAX: Duration = Duration::from_secs(5);
 
 /// How long the caller waits for a reply before it tries another node, in milliseconds.
@@ -24,17 +31,35 @@ const PATIENCE_MS: u64 = 12_000;
 const HOST: &str = "backup";
 
 impl History {
-    /// Calls the source's shard on one node after another.
-    async fn ask<T: 'static, F: Future<Output = Result<T, AdminError>> + 'static>(
+    /// Makes a call at one node after another.
+    async fn serve<R: Rpc>(&self, request: R::Request) -> Result<R::Response, Error> {
+        self.repeat(async |through| {
+            Some(self.ballast.serve::<R>(&self.world, through, request.clone()).await)
+        })
+        .await
+    }
+
+    /// Runs an operation on the source's shard of one node after another.
+    async fn ask<T: 'static, F: Future<Output = Result<T, Error>> + 'static>(
         &self,
         source: &Source,
         call: impl Fn(Node) -> F,
-    ) -> Result<T, AdminError> {
+    ) -> Result<T, Error> {
+        self.repeat(async |through| {
+            self.ballast.call(&self.world, through, source.shard, &call).await
+        })
+        .await
+    }
+
+    async fn repeat<T>(
+        &self,
+        attempt: impl AsyncFn(NodeId) -> Option<Result<T, Error>>,
+    ) -> Result<T, Error> {
         loop {
             let through = self.ballast.any_node(&self.rng);
             let answer = tokio::select! {
                 biased;
-                answer = self.ballast.call(&self.world, through, source.part.shard, &call) => answer,
+                answer = attempt(through) => answer,
                 () = self.world.sleep_ms(PATIENCE_MS) => None,
             };
             if let Some(Err(error)) = &answer {
@@ -53,12 +78,11 @@ impl History {
         &self,
         source: &Source,
         name: &str,
-    ) -> Result<SnapshotId, AdminError> {
-        let call = |node: Node| {
-            let (volume, name) = (source.id.to_string(), name.to_owned());
-            async move { node.admin().create_snapshot(&volume, &name, READY_MAX).await }
-        };
-        Ok(self.ask(source, call).await?.id)
+    ) -> Result<SnapshotId, Error> {
+        let (volume, name) = (source.id.to_string(), name.to_owned());
+        let request = api::CreateSnapshotRequest { volume, name, ..Default::default() };
+        let snapshot = self.serve::<rpc::CreateSnapshot>(request).await?.snapshot;
+        Ok(snapshot.expect("an answer has it").id.parse().expect("an id"))
     }
 
     /// Clones `taken`, or else `source` itself.
@@ -67,121 +91,108 @@ impl History {
         source: &Source,
         taken: Option<&Rc<Taken>>,
         (more, replicas): (u64, Option<u32>),
-    ) -> Result<Rc<Source>, AdminError> {
+    ) -> Result<Rc<Source>, Error> {
         let index = self.next_name();
         let of = taken.map_or_else(|| volume_name(source.index), |taken| taken.name.clone());
         self.world.note(format!("{} of {of} begins", volume_name(index)));
         let call = |node: Node| {
-            let ask = CloneAsk {
-                name: volume_name(index),
-                source: match taken {
-                    Some(taken) => CloneSource::Snapshot(taken.id.to_string()),
-                    None => CloneSource::Volume(source.id.to_string()),
-                },
-                size_bytes: (more > 0).then_some(source.bytes + more),
-                replicas,
-                placing: Default::default(),
+            let of = match taken {
+                Some(taken) => CloneSource::Snapshot(taken.id.to_string()),
+                None => CloneSource::Volume(source.id.to_string()),
             };
-            async move { node.admin().clone_volume(ask, READY_MAX).await }
+            let request = api::CreateVolumeRequest {
+                size_bytes: if more > 0 { source.bytes + more } else { 0 },
+                replicas: replicas.unwrap_or(0),
+                ..clone_request(&volume_name(index), of)
+            };
+            async move { node.control().create_volume(&request, READY_MAX).await }
         };
         Ok(source_of(index, &self.ask(source, call).await?))
     }
 
-    pub(super) async fn ask_to_delete_snapshot(&self, taken: &Taken) -> Result<bool, AdminError> {
-        let id = taken.id;
-        let call =
-            |node: Node| async move { node.admin().delete_snapshot(&id.to_string(), true).await };
-        self.ask(&taken.source, call).await
+    pub(super) async fn ask_to_delete_snapshot(&self, taken: &Taken) -> Result<bool, Error> {
+        let request = api::DeleteSnapshotRequest { snapshot: taken.id.to_string(), force: true };
+        Ok(self.serve::<rpc::DeleteSnapshot>(request).await?.deleted)
     }
 
-    pub(super) async fn ask_to_delete_volume(&self, source: &Source) -> Result<bool, AdminError> {
+    pub(super) async fn ask_to_delete_volume(&self, source: &Source) -> Result<bool, Error> {
         let id = source.id;
-        let call = |node: Node| async move { node.admin().delete_volume(&id.to_string()).await };
+        let call = |node: Node| async move { node.control().delete_volume(&id.to_string()).await };
         self.ask(source, call).await
     }
 
+    /// Returns the number of the rollback.
     pub(super) async fn ask_to_roll_back(
         &self,
-        taken: &Taken,
-        ask: RollbackAsk,
-    ) -> Result<Volume, AdminError> {
-        let id = taken.source.id;
-        let call = |node: Node| {
-            let ask = ask.clone();
-            async move { node.admin().roll_back(id, ask).await }
-        };
-        self.ask(&taken.source, call).await
+        request: api::RollbackVolumeRequest,
+    ) -> Result<u64, Error> {
+        Ok(self
+            .serve::<rpc::RollbackVolume>(request)
+            .await?
+            .rollback
+            .map_or(0, |rollback| rollback.number))
     }
 
     /// Begins to flatten a clone.
-    pub async fn flatten(&self, clone: &Source) -> Result<(), AdminError> {
+    pub async fn flatten(&self, clone: &Source) -> Result<(), Error> {
         self.world.note(format!("{} is flattened", volume_name(clone.index)));
-        let id = clone.id;
-        let call = |node: Node| async move { node.admin().flatten(id, false).await };
-        self.ask(clone, call).await.map(drop)
+        let request =
+            api::FlattenVolumeRequest { volume: clone.id.to_string(), skip_damaged: false };
+        self.serve::<rpc::FlattenVolume>(request).await.map(drop)
     }
 
     /// Begins to write a volume anew under a new data key.
-    pub async fn rekey(&self, source: &Source) -> Result<(), AdminError> {
+    pub async fn rekey(&self, source: &Source) -> Result<(), Error> {
         self.world.note(format!("{} gets a new data key", volume_name(source.index)));
         let id = source.id.to_string();
-        let call = move |node: Node| async move { keys::rekey(node.admin(), &id, None).await };
+        let call = move |node: Node| async move { keys::rekey(node.control(), &id, None).await };
         self.ask_once(call).await.map(drop)
     }
 
     /// Takes the newest version of the default key into use, and asks all volumes to rewrap.
-    pub async fn rewrap(&self) -> Result<(), AdminError> {
+    pub async fn rewrap(&self) -> Result<(), Error> {
         self.world.note("the data keys are wrapped anew");
         let call = |node: Node| async move {
-            keys::adopt(node.admin(), DEFAULT_KEY).await?;
+            node.control().adopt_key(DEFAULT_KEY).await?;
             let volumes = node.admin().cluster_state().volumes().map(|it| it.id).collect();
-            keys::rewrap(node.admin(), volumes).await
+            keys::rewrap(node.control(), volumes).await
         };
         self.ask_once(call).await
     }
 
     /// Asks shard 0 of any node, and does not repeat a request that gets no answer.
-    async fn ask_once<T: 'static, F: Future<Output = Result<T, AdminError>> + 'static>(
+    async fn ask_once<T: 'static, F: Future<Output = Result<T, Error>> + 'static>(
         &self,
         call: impl FnOnce(Node) -> F + 'static,
-    ) -> Result<T, AdminError> {
+    ) -> Result<T, Error> {
         let through = self.ballast.any_node(&self.rng);
         let answer = tokio::select! {
             biased;
             answer = self.ballast.call(&self.world, through, ShardId(0), call) => answer,
             () = self.world.sleep_ms(PATIENCE_MS) => None,
         };
-        answer.unwrap_or_else(|| Err(AdminError::NotHeard(String::new())))
+        answer.unwrap_or_else(|| Err(RequestError::NotHeard(String::new()).into()))
     }
 
     /// Takes a reader's lease of the snapshot, or returns the one that was taken before.
-    pub async fn lease(&self, taken: &Taken) -> Result<Epoch, AdminError> {
-        let id = taken.id;
-        let call = |node: Node| async move {
-            node.admin().acquire_snapshot_lease(&id.to_string(), HOST).await
+    pub async fn lease(&self, taken: &Taken) -> Result<Epoch, Error> {
+        let request = api::AcquireSnapshotLeaseRequest {
+            snapshot: taken.id.to_string(),
+            host: HOST.to_owned(),
         };
-        Ok(self.ask(&taken.source, call).await?.1.epoch)
+        let lease = self.serve::<rpc::AcquireSnapshotLease>(request).await?.lease;
+        Ok(lease.and_then(|lease| Epoch::new(lease.epoch)).expect("an answer has it"))
     }
 
     /// Ends that lease, and returns whether there was one.
-    pub async fn release(&self, taken: &Taken) -> Result<bool, AdminError> {
-        let id = taken.id;
-        let call = |node: Node| async move {
-            node.admin().release_snapshot_lease(&id.to_string(), HOST, None).await
-        };
-        self.ask(&taken.source, call).await
+    pub async fn release(&self, taken: &Taken) -> Result<bool, Error> {
+        let (snapshot, host) = (taken.id.to_string(), HOST.to_owned());
+        let request = api::ReleaseSnapshotLeaseRequest { snapshot, host, epoch: 0 };
+        Ok(self.serve::<rpc::ReleaseSnapshotLease>(request).await?.released)
     }
 }
 
 /// Whether the error leaves open what became of the request.
-fn may_pass(error: &AdminError) -> bool {
-    matches!(
-        error,
-        AdminError::NoQuorum(_)
-            | AdminError::NotReady(_)
-            | AdminError::SnapshotNotReady(_)
-            | AdminError::CloneNotCut(_)
-            | AdminError::NotHeard(_)
-            | AdminError::NotTaken(_)
-    )
+fn may_pass(error: &Error) -> bool {
+    error.code == Code::Unavailable && !error.is(RequestError::NO_READABLE_REPLICA)
 }

@@ -12,8 +12,9 @@ mod reader;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use ballast_api::v1 as api;
 use ballast_block::{NodeId, ShardId, SnapshotId, VolumeId};
-use ballast_node::admin::{AdminError, RollbackAsk};
+use ballast_cluster::Error;
 
 pub use self::random::Administrator;
 use crate::ballast::{Ballast, volume_name};
@@ -92,7 +93,7 @@ impl History {
         });
         let creator = ballast.running(NodeId(1)).expect("it has made the volumes");
         let volumes = (0..ballast.volumes().len()).map(|index| {
-            let volume = creator.admin().find_volume(&volume_name(index));
+            let volume = creator.control().find_volume(&volume_name(index));
             source_of(index, &volume.expect("it was made through this node"))
         });
         Rc::new(Self {
@@ -136,7 +137,7 @@ impl History {
     }
 
     /// Takes a snapshot. Like all requests here, it is repeated until the answer is definite.
-    pub async fn snapshot(&self, source: &Rc<Source>) -> Result<Rc<Taken>, AdminError> {
+    pub async fn snapshot(&self, source: &Rc<Source>) -> Result<Rc<Taken>, Error> {
         let name = format!("snap-{}", self.next_name());
         self.world.note(format!("{name} of {} begins", volume_name(source.index)));
         let began = self.oracle.snapshot_begins();
@@ -157,7 +158,7 @@ impl History {
         self: &Rc<Self>,
         taken: &Rc<Taken>,
         more: u64,
-    ) -> Result<Rc<Source>, AdminError> {
+    ) -> Result<Rc<Source>, Error> {
         self.clone_with(taken, (more, None)).await
     }
 
@@ -166,7 +167,7 @@ impl History {
         self: &Rc<Self>,
         taken: &Rc<Taken>,
         replicas: u32,
-    ) -> Result<Rc<Source>, AdminError> {
+    ) -> Result<Rc<Source>, Error> {
         self.clone_with(taken, (0, Some(replicas))).await
     }
 
@@ -174,7 +175,7 @@ impl History {
         self: &Rc<Self>,
         taken: &Rc<Taken>,
         shape: (u64, Option<u32>),
-    ) -> Result<Rc<Source>, AdminError> {
+    ) -> Result<Rc<Source>, Error> {
         let clone = self.ask_for_clone(&taken.source, Some(taken), shape).await?;
         if !taken.is_known.get() {
             self.learn_from_clone(&clone, &taken.source, taken.number).await;
@@ -187,7 +188,7 @@ impl History {
         self: &Rc<Self>,
         source: &Rc<Source>,
         more: u64,
-    ) -> Result<Rc<Source>, AdminError> {
+    ) -> Result<Rc<Source>, Error> {
         let began = self.oracle.snapshot_begins();
         let clone = self.ask_for_clone(source, None, (more, None)).await?;
         let number = self.oracle.snapshot_made(source.index as u64, began);
@@ -207,13 +208,20 @@ impl History {
     }
 
     /// Begins to roll a volume back, by force. No host may write it to new places meanwhile.
-    pub async fn roll_back(self: &Rc<Self>, taken: &Rc<Taken>) -> Result<(), AdminError> {
+    pub async fn roll_back(self: &Rc<Self>, taken: &Rc<Taken>) -> Result<(), Error> {
         self.read_whole(taken, None).await;
         self.world.note(format!("a rollback to {} begins", taken.name));
         let (snapshot, rollbacks) = (taken.name.clone(), &taken.source.rollbacks);
         let seen_rollbacks = Some(rollbacks.get());
-        let ask = RollbackAsk { snapshot, force: true, seen_rollbacks, ..RollbackAsk::default() };
-        rollbacks.set(self.ask_to_roll_back(taken, ask).await?.rewrites.rollbacks());
+        let volume = taken.source.id.to_string();
+        let request = api::RollbackVolumeRequest {
+            volume,
+            snapshot,
+            force: true,
+            seen_rollbacks,
+            ..Default::default()
+        };
+        rollbacks.set(self.ask_to_roll_back(request).await?);
         self.oracle.rolled_back(taken.number);
         Ok(())
     }

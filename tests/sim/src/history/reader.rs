@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use ballast_block::command::ReadPart;
 use ballast_block::{BlockRange, ByteRange, Epoch, NodeId};
+use ballast_control::Node;
 use ballast_env::clock::{Clock, timeout};
-use ballast_node::node::Node;
 use ballast_volume::operation::OperationReply;
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
@@ -60,7 +60,7 @@ impl History {
         for range in self.ranges_of(&taken.source) {
             let (offset, length) = self.layout.bytes_of(range);
             let read = move |node: Node| async move {
-                let group_id = node.admin().cluster_state().volume(volume)?.group_id;
+                let group_id = node.admin().cluster_state().volume(volume)?.part.group_id;
                 let bytes = ByteRange::new(offset, length.into());
                 node.volume_group(group_id)?.read_snapshot(snapshot, bytes).await.ok()
             };

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use ballast_block::{BlockRange, Epoch, NodeId};
 use ballast_cluster::LeaseMode;
+use ballast_control::Node;
 use ballast_env::clock::timeout;
-use ballast_node::admin::LeaseAsk;
-use ballast_node::node::Node;
 
 use super::{Asked, Judge, PATIENCE_MS, Scene};
+use crate::admin::ByName;
+use crate::admin::lease_request;
 use crate::ballast::{Ballast, volume_name};
 use crate::env::SimEnv;
 use crate::host::nbd::{Command, NbdClient, NbdError};
@@ -64,8 +65,7 @@ impl ScriptHost {
         limit_ms: u64,
     ) -> bool {
         let host = format!("host-{}", self.id().0);
-        let by_force = force.then(|| "it moves".to_owned());
-        let ask = LeaseAsk { host, mode, read_only: false, by_force, seen_revision: None };
+        let ask = lease_request(&host, mode, force);
         let began = self.judge.oracle.attach_begins();
         let asked = Asked::new(&self.world);
         let (state, ballast, world) = (asked.state.clone(), self.ballast.clone(), &self.world);
@@ -87,7 +87,7 @@ impl ScriptHost {
         let epoch = self.lease.take().expect("it has one").epoch;
         let (host, name) = (format!("host-{}", self.id().0), volume_name(self.volume as usize));
         let release = move |node: Node| async move {
-            node.admin().release_lease(&name, &host, Some(epoch), None).await
+            node.control().release_named(&name, &host, Some(epoch), None).await
         };
         assert_eq!(scene.ask(through, release).await, Ok(true));
     }

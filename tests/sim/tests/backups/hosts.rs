@@ -6,8 +6,8 @@ use std::time::Duration;
 use ballast_block::NodeId;
 use ballast_cluster::backups::protocol::{AskRate, Call};
 use ballast_cluster::backups::{Job, Outcome};
-use ballast_node::admin::backups;
-use ballast_node::node::Node;
+use ballast_control::Node;
+use ballast_control::backups;
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, play};
@@ -46,7 +46,7 @@ async fn rate_with(
     let owned = |names: &[&str]| names.iter().map(|it| (*it).to_owned()).collect();
     let (repositories, read_only) = (owned(has.0), owned(has.1));
     let call = Call::AskRate(AskRate { job: number, epoch, repositories, read_only });
-    let answer = site.at(N1, async |it| backups::answer(it.admin(), call).await).await;
+    let answer = site.at(N1, async |it| backups::workers::answer(it.control(), call).await).await;
     let answer = answer.unwrap().unwrap();
     assert!(!answer.is_over);
     answer.rate
@@ -131,7 +131,7 @@ fn a_backup_does_not_take_a_restores_writes_for_a_hosts() {
         let restore = site.restore("latest", "again", false).await;
         until(&scene, "it is taken", || job(&scene, restore).holder.is_some()).await;
         // Then the leader gets the writes from another node.
-        scene.ask(N1, async |it: Node| it.admin().move_leader("again", N2).await).await.unwrap();
+        scene.ask(N1, async |it: Node| it.control().move_leader("again", N2).await).await.unwrap();
         while job(&scene, restore).end.is_none() {
             scene.world.sleep_ms(100).await;
             assert_eq!(rate(&scene, &site, number).await, None);
@@ -194,7 +194,7 @@ fn a_backup_is_not_hurried_for_a_job_that_its_worker_may_not_write() {
         let (site, host) = begin(&scene).await;
         let (number, id) = (held_backup(&scene, &site).await, site.request_id());
         let demote = async move |it: Node| {
-            backups::standby::demote(it.admin(), id, &volume_name(1), REPOSITORY).await
+            backups::standby::demote(it.control(), id, &volume_name(1), REPOSITORY).await
         };
         let last = scene.ask(N1, demote).await.unwrap();
         let asking = async {

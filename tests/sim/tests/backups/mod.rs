@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use ballast_block::NodeId;
 use ballast_cluster::backups::Outcome;
+use ballast_control::Node;
+use ballast_control::backups;
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::{CloneSource, backups};
-use ballast_node::node::Node;
 use ballast_repository::State;
+use ballast_sim::admin::CloneSource;
 use ballast_sim::ballast::volume_name;
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, play};
@@ -44,7 +45,7 @@ async fn head(scene: &Scene) -> Vec<u8> {
 }
 
 async fn grow(scene: &Scene, bytes: u64) {
-    let grow = async move |node: Node| node.admin().resize_volume(&volume_name(0), bytes).await;
+    let grow = async move |node: Node| node.control().resize_volume(&volume_name(0), bytes).await;
     scene.ask(N1, grow).await.unwrap();
 }
 
@@ -206,7 +207,7 @@ fn a_backup_whose_end_was_not_heard_is_reported_once_or_built_on() {
             site.drops_ends.set(false);
             if cancels {
                 scene
-                    .ask(N1, async move |it: Node| backups::cancel(it.admin(), asked).await)
+                    .ask(N1, async move |it: Node| backups::jobs::cancel(it.control(), asked).await)
                     .await
                     .unwrap();
             }
@@ -222,7 +223,7 @@ fn a_backup_whose_end_was_not_heard_is_reported_once_or_built_on() {
 
         let (id, source) = (site.request_id(), CloneSource::Snapshot(first.name.clone()));
         let older = scene.ask(N1, async move |it: Node| {
-            backups::back_up(it.admin(), id, &source, "", false).await
+            backups::back_up(it.control(), id, &source, "", false).await
         });
         let refused = ended(&scene, older.await.unwrap().number).await;
         assert!(refused.problem.contains("older than the volume's last backup"), "{refused:?}");

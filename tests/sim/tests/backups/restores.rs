@@ -2,9 +2,9 @@
 
 use ballast_block::{NodeId, ShardId};
 use ballast_cluster::backups::Outcome;
+use ballast_control::Node;
+use ballast_control::backups;
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::backups;
-use ballast_node::node::Node;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, fails, play};
@@ -62,7 +62,7 @@ fn a_restore_that_is_cancelled_takes_its_volume_with_it() {
     play(0, only_copy(), None, async |scene| {
         let (_site, restore) = half_way(&scene, async || {}).await;
         scene
-            .ask(N1, async move |it: Node| backups::cancel(it.admin(), restore).await)
+            .ask(N1, async move |it: Node| backups::jobs::cancel(it.control(), restore).await)
             .await
             .unwrap();
         scene.until("it is gone", || state(&scene).volumes().count() == 1).await;
@@ -75,7 +75,9 @@ fn a_restored_volume_knows_its_file_system_and_a_blank_one_can_be_formatted() {
         let (site, ext4) = (Site::of(&scene).await, || "ext4".to_owned());
         let set = async |name: String, content| {
             let set = async move |it: Node| {
-                it.admin().set_volume_content(&it.admin().find_volume(&name)?, content, None).await
+                it.control()
+                    .set_volume_content(&it.control().find_volume(&name)?, content, None)
+                    .await
             };
             scene.ask(N1, set).await.unwrap()
         };
@@ -117,7 +119,7 @@ fn a_recovery_of_the_cluster_ends_a_restore_as_its_volume_says() {
                 // The volume's group hears of the end, and node 1's member of the cluster's does
                 // not.
                 site.start(1);
-                let group = state(&scene).volume_by_name("again").unwrap().group_id;
+                let group = state(&scene).volume_by_name("again").unwrap().part.group_id;
                 let member = scene.node(N1).volume_group(group).unwrap();
                 scene.until("it is filled", || member.state().is_restored()).await;
                 site.worker(1).crash(Crash::Kill);

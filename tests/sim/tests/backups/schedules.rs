@@ -3,9 +3,9 @@
 use ballast_block::Level;
 use ballast_cluster::backups::protocol::Purpose;
 use ballast_cluster::backups::{Edit, Outcome, Schedule, Work, orphans, schedules};
+use ballast_control::Node;
+use ballast_control::backups;
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::backups;
-use ballast_node::node::Node;
 use ballast_repository::{SeriesId, Shape, State};
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::Crash;
@@ -36,7 +36,7 @@ async fn hourly(scene: &Scene, site: &Site, schedule: Schedule) {
     let (name, cron, zone) = ("hourly".to_owned(), "0 * * * *".to_owned(), "UTC".to_owned());
     let schedule = Schedule { name, cron, zone, ..schedule };
     let set = async move |it: Node| {
-        backups::schedules::set(it.admin(), schedule, &[volume_name(0)], &[]).await
+        backups::schedules::set(it.control(), schedule, &[volume_name(0)], &[]).await
     };
     scene.ask(N1, set).await.unwrap();
 }
@@ -123,7 +123,7 @@ fn retention_counts_only_good_backups_and_frees_the_rest_a_day_later() {
 
         // Without a schedule the series is idle, and gets a job of its own.
         scene
-            .ask(N1, async |it: Node| backups::schedules::delete(it.admin(), "hourly").await)
+            .ask(N1, async |it: Node| backups::schedules::delete(it.control(), "hourly").await)
             .await
             .unwrap();
         at_hour(&scene, &site, 40).await;
@@ -212,7 +212,7 @@ fn without_a_worker_a_backup_is_overdue_and_holds_no_snapshot() {
             (1, 0)
         );
         let (asked_ms, list) = (scene.world.now_ms(), async |it: Node| {
-            backups::look_up(it.admin(), "", Purpose::List, None).await
+            backups::look_up(it.control(), "", Purpose::List, None).await
         });
         assert!(scene.ask(N1, list).await.unwrap_err().to_string().contains("no worker"));
         assert!(scene.world.now_ms() - asked_ms <= 5_100);
@@ -282,7 +282,7 @@ fn retention_counts_no_backup_of_a_group_that_lacks_one() {
             at_hour(&scene, &site, hour).await;
             let open = Vec::from_iter(state(&scene).backups().open().cloned());
             let other = open.iter().find(|it| it.series.uuid() != watched.0).unwrap().number;
-            let cancel = async move |it: Node| backups::cancel(it.admin(), other).await;
+            let cancel = async move |it: Node| backups::jobs::cancel(it.control(), other).await;
             scene.ask(N1, cancel).await.unwrap();
             site.start(0);
             until(&scene, "one is made", || state(&scene).backups().open().count() == 0).await;
@@ -298,7 +298,7 @@ fn retention_counts_no_backup_of_a_group_that_lacks_one() {
 async fn delete(scene: &Scene, site: &Site, named: String) {
     let id = site.request_id();
     let edit = async move |it: Node| {
-        backups::edit(it.admin(), id, &named, Edit::DeleteAtOnce, false).await
+        backups::edit(it.control(), id, &named, Edit::DeleteAtOnce, false).await
     };
     let job = scene.ask(N1, edit).await.unwrap();
     assert_eq!(outcome(&ended(scene, job.number).await), Outcome::Done);
@@ -343,7 +343,7 @@ fn the_backups_of_a_volume_that_was_deleted_below_level_7_are_found_and_checked(
         check_every(&site, 1);
         at_hour(&scene, &site, 0).await;
         let series = site.back_up(&scene).await.series;
-        let remove = async |it: Node| it.admin().delete_volume(&volume_name(0)).await;
+        let remove = async |it: Node| it.control().delete_volume(&volume_name(0)).await;
         assert_eq!(scene.ask(N1, remove).await, Ok(true));
         scene.until("its record is gone", || state(&scene).volumes().count() == 0).await;
         let name = site.bucket.names("/packs/").pop().unwrap();
@@ -375,7 +375,7 @@ fn the_backups_of_a_deleted_volume_are_checked_until_the_last_is_deleted() {
         check_every(&site, 1);
         at_hour(&scene, &site, 0).await;
         let series = site.back_up(&scene).await.series.uuid();
-        let remove = async |it: Node| it.admin().delete_volume(&volume_name(0)).await;
+        let remove = async |it: Node| it.control().delete_volume(&volume_name(0)).await;
         assert_eq!(scene.ask(N1, remove).await, Ok(true));
         scene.until("its record is gone", || state(&scene).volumes().count() == 0).await;
         let name = site.bucket.names("/packs/").pop().unwrap();

@@ -6,17 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use ballast_api::v1 as api;
 use ballast_block::command::ReadPart;
-use ballast_block::key::DEFAULT_KEY;
 use ballast_block::{BLOCK_SIZE, ByteRange, NodeId, VolumeId};
+use ballast_cluster::Error;
 use ballast_cluster::backups::protocol::{Answer, Assignment, Call};
 use ballast_cluster::backups::{Id, Job, Outcome};
-use ballast_node::admin::backups::{self, BackupError, RestoreAsk};
-use ballast_node::admin::{AdminError, CloneSource, Placing};
-use ballast_node::node::Node;
+use ballast_control::Node;
+use ballast_control::backups;
+use ballast_control::backups::BackupCallError;
 use ballast_repository::{
     Catalog, Generation, Piece, Reader, Repository, Secret, SeriesId, Shape, State,
 };
+use ballast_sim::admin::CloneSource;
+use ballast_sim::admin::volume_near;
 use ballast_sim::ballast::{Ballast, volume_name};
 use ballast_sim::machine::{Machine, MachineOptions};
 use ballast_sim::scene::Scene;
@@ -141,10 +144,10 @@ impl Site {
     }
 
     /// Asks for a backup of the first volume, and returns its job.
-    pub async fn ask(&self, through: NodeId) -> Option<Result<u64, AdminError>> {
+    pub async fn ask(&self, through: NodeId) -> Option<Result<u64, Error>> {
         let (id, source) = (self.request_id(), CloneSource::Volume(volume_name(0)));
         self.at(through, async move |node| {
-            Ok(backups::back_up(node.admin(), id, &source, "", false).await?.number)
+            Ok(backups::back_up(node.control(), id, &source, "", false).await?.number)
         })
         .await
     }
@@ -162,24 +165,14 @@ impl Site {
         let (id, name, replicas) =
             (self.request_id(), name.to_owned(), self.ballast.volumes()[0].replicas);
         let restore = async move |node: Node| {
-            let from = backups::find(node.admin(), &named).await?;
-            let key = from.backup.cut.is_encrypted.then(|| DEFAULT_KEY.to_owned());
-            let (size_bytes, placing) = (from.size_bytes(), Placing { key, ..Placing::default() });
-            backups::restore(
-                node.admin(),
-                from,
-                RestoreAsk {
-                    request: None,
-                    id,
-                    name,
-                    size_bytes,
-                    replicas,
-                    placing,
-                    skips_damaged,
-                    standby: None,
-                },
-            )
-            .await
+            let request = api::RestoreBackupRequest {
+                request_id: id.uuid().to_string(),
+                backup: named,
+                volume: Some(volume_near(&name, 0, replicas, &[])),
+                skip_damaged: skips_damaged,
+                ..Default::default()
+            };
+            Ok::<_, Error>(backups::restores::restore(node.control(), &request).await?.0)
         };
         let volume = self.at(NodeId(1), restore).await.unwrap().unwrap();
         volume.backups.unwrap().restoring.unwrap()
@@ -300,8 +293,9 @@ impl Site {
             .filter(|_| !(self.drops_ends.get() && matches!(call, Call::Finish(_))))
         {
             let sent = Call::from_bytes(call.clone().into_bytes()).unwrap();
-            let answer =
-                self.at(id, async move |node| backups::answer(node.admin(), sent).await).await;
+            let answer = self
+                .at(id, async move |node| backups::workers::answer(node.control(), sent).await)
+                .await;
             let is_lost = self.world.rng("answer", self.world.now_ms()).chance(self.losses.get());
             match answer.filter(|_| !is_lost) {
                 Some(Ok(answer)) => {
@@ -317,7 +311,7 @@ impl Site {
                     }
                     return Ok(answer);
                 }
-                Some(Err(it @ AdminError::Backup(BackupError::OlderThanLast))) => {
+                Some(Err(it)) if it.is(BackupCallError::SNAPSHOT_OLDER_THAN_LAST_BACKUP) => {
                     return Err(CallError::Impossible(it.to_string()));
                 }
                 Some(Err(error)) => problem = error.to_string(),

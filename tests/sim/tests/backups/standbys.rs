@@ -5,15 +5,19 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use ballast_api::v1 as api;
 use ballast_block::{BLOCK_SIZE, NodeId};
+use ballast_cluster::Error;
 use ballast_cluster::Volume;
 use ballast_cluster::backups::standby::{self, Behind};
 use ballast_cluster::backups::{Job, Outcome};
+use ballast_control::Node;
+use ballast_control::backups;
+use ballast_control::backups::standby::{self as admin, How, Promotion};
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::backups::standby::{self as admin, FollowAsk, How, Promotion};
-use ballast_node::admin::backups::{self, RestoreAsk};
-use ballast_node::admin::{AdminError, CloneAsk, CloneSource, Placing, RollbackAsk};
-use ballast_node::node::Node;
+use ballast_sim::admin::CloneSource;
+use ballast_sim::admin::clone_request;
+use ballast_sim::admin::volume_near;
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::host::nbd::Command;
 use ballast_sim::machine::Crash;
@@ -66,35 +70,29 @@ impl<'a> Sites<'a> {
     }
 
     fn volume(&self, name: &str) -> Volume {
-        self.scene.node(self.node).admin().find_volume(name).unwrap()
+        self.scene.node(self.node).control().find_volume(name).unwrap()
     }
 
     async fn clone_as(&self, source: &str, name: &str) {
-        let (source, name) = (CloneSource::Volume(source.to_owned()), name.to_owned());
-        let (size_bytes, replicas, placing) = Default::default();
-        let ask = CloneAsk { name, source, size_bytes, replicas, placing };
+        let ask = clone_request(name, CloneSource::Volume(source.to_owned()));
         let time = std::time::Duration::from_secs(20);
-        self.ask(async move |it| it.admin().clone_volume(ask, time).await).await.unwrap();
+        self.ask(async move |it| it.control().create_volume(&ask, time).await).await.unwrap();
     }
 
     async fn add_standby(&self, name: &str) {
         let (id, name, series) = (self.site.request_id(), name.to_owned(), self.series.clone());
         let replicas = self.volume("a").replica_count;
         let add = async move |node: Node| {
-            let from = backups::find_newest(node.admin(), &series).await?;
-            let (size_bytes, placing, standby) =
-                (from.size_bytes(), Placing::default(), Some(AGE_SECONDS));
-            let ask = RestoreAsk {
-                request: None,
-                id,
-                name,
-                size_bytes,
-                replicas,
-                placing,
-                skips_damaged: false,
-                standby,
+            let request = api::RestoreBackupRequest {
+                request_id: id.uuid().to_string(),
+                backup: series,
+                volume: Some(volume_near(&name, 0, replicas, &[])),
+                plain: true,
+                standby: true,
+                max_age_seconds: Some(AGE_SECONDS),
+                ..Default::default()
             };
-            backups::restore(node.admin(), from, ask).await
+            backups::restores::restore(node.control(), &request).await
         };
         self.ask(add).await.unwrap();
     }
@@ -130,7 +128,7 @@ impl<'a> Sites<'a> {
     async fn change(&mut self, volume: &'static str, random: &Rng) -> u64 {
         if random.chance(300_000) {
             let size = self.live.len() as u64 + (1 << 20);
-            self.ask(async move |it| it.admin().resize_volume(volume, size).await).await.unwrap();
+            self.ask(async move |it| it.control().resize_volume(volume, size).await).await.unwrap();
             self.live.resize(size as usize, 0);
         }
         let blocks = (self.live.len() / BLOCK_SIZE) as u64;
@@ -140,9 +138,9 @@ impl<'a> Sites<'a> {
         24
     }
 
-    async fn ask_for_backup(&self, volume: &str) -> Result<Job, AdminError> {
+    async fn ask_for_backup(&self, volume: &str) -> Result<Job, Error> {
         let (id, source) = (self.site.request_id(), CloneSource::Volume(volume.to_owned()));
-        self.ask(async move |it| backups::back_up(it.admin(), id, &source, "", false).await).await
+        self.ask(async move |it| backups::back_up(it.control(), id, &source, "", false).await).await
     }
 
     async fn note_backup(&mut self, job: u64) -> Job {
@@ -158,7 +156,7 @@ impl<'a> Sites<'a> {
 
     async fn demote(&mut self, volume: &'static str) {
         let id = self.site.request_id();
-        let job = self.ask(async move |it| admin::demote(it.admin(), id, volume, "").await).await;
+        let job = self.ask(async move |it| admin::demote(it.control(), id, volume, "").await).await;
         self.note_backup(job.unwrap().number).await;
     }
 
@@ -166,17 +164,23 @@ impl<'a> Sites<'a> {
         self.try_to_follow(volume, false).await.unwrap();
     }
 
-    async fn try_to_follow(&self, volume: &str, replaces: bool) -> Result<Volume, AdminError> {
+    async fn try_to_follow(&self, volume: &str, replaces: bool) -> Result<Volume, Error> {
         let (volume, backups) = (volume.to_owned(), self.series.clone());
-        let ask =
-            FollowAsk { volume, backups, is_plain: false, replaces, max_age_seconds: AGE_SECONDS };
-        self.ask(async move |it| admin::follow(it.admin(), ask).await).await
+        let ask = api::FollowBackupsRequest {
+            volume,
+            backups,
+            plain: false,
+            replace: replaces,
+            max_age_seconds: Some(AGE_SECONDS),
+        };
+        self.ask(async move |it| admin::follow(it.control(), ask).await).await
     }
 
     /// The error is in words.
     async fn promote(&self, volume: &'static str, how: How) -> Result<(), String> {
-        let step =
-            async || self.ask(async move |it| admin::promote(it.admin(), volume, how).await).await;
+        let step = async || {
+            self.ask(async move |it| admin::promote(it.control(), volume, how).await).await
+        };
         while let Promotion::Waits(job) = step().await.map_err(|error| error.to_string())? {
             let job = ended(self.scene, job.number).await;
             if outcome(&job) != Outcome::Done {
@@ -287,7 +291,7 @@ async fn there_and_back(scene: Scene, rounds: u32) {
         let copy = format!("drill-{round}");
         sites.clone_as(from, &copy).await;
         sites.assert_has(&copy, &sites.live).await;
-        sites.ask(async move |it| it.admin().delete_volume(&copy).await).await.unwrap();
+        sites.ask(async move |it| it.control().delete_volume(&copy).await).await.unwrap();
         (from, to) = (to, from);
     }
     assert_eq!(standby::behind(&state(&scene), 0), []);
@@ -332,7 +336,7 @@ fn a_job_that_was_cancelled_half_way_is_made_good_by_the_next() {
     play(0, only_copy(), None, async |scene| {
         let mut sites = Sites::new(&scene, N1).await;
         let half = sites.half_way().await;
-        sites.ask(async move |it| backups::cancel(it.admin(), half).await).await.unwrap();
+        sites.ask(async move |it| backups::jobs::cancel(it.control(), half).await).await.unwrap();
         let is_stuck = || matches!(standby::behind(&state(&scene), 0)[..], [(_, Behind::Stuck(_))]);
         until(&scene, "it is behind without a worker", is_stuck).await;
         sites.site.start(0);
@@ -416,7 +420,7 @@ fn a_takeover_is_tried_until_it_succeeds() {
         sites.site.worker(0).crash(Crash::Kill);
         sites.promote("b", How::Forced).await.unwrap();
         let first = state(&scene).backups().open().next().unwrap().number;
-        sites.ask(async move |it| backups::cancel(it.admin(), first).await).await.unwrap();
+        sites.ask(async move |it| backups::jobs::cancel(it.control(), first).await).await.unwrap();
         assert_eq!(standby::takeovers(&state(&scene)).count(), 1);
         sites.site.start(0);
         until(&scene, "it is taken over", || standby::takeovers(&state(&scene)).count() == 0).await;
@@ -435,7 +439,7 @@ fn a_half_written_standby_that_follows_again_after_a_recovery_can_still_be_promo
         recover(&scene, &[N2, N3]).await;
         sites.site.start(0);
         until(&scene, "a worker listens", || {
-            !backups::workers_of(scene.node(N1).admin(), REPOSITORY).is_empty()
+            !backups::workers_of(scene.node(N1).control(), REPOSITORY).is_empty()
         })
         .await;
         sites.follow("b").await;
@@ -447,7 +451,7 @@ fn a_half_written_standby_that_follows_again_after_a_recovery_can_still_be_promo
 
 /// Node 1's copy of the cluster's state stays as it is, while its replicas go on.
 async fn freeze_cluster_state(scene: &Scene) {
-    scene.ask(N1, async |it: Node| it.admin().hear_all().await).await.unwrap();
+    scene.ask(N1, async |it: Node| it.control().read_barrier().await).await.unwrap();
     scene.world.sleep_ms(1_000).await;
     scene.ask(N1, async |it: Node| it.cluster_group().unwrap().stop().await).await;
 }
@@ -490,9 +494,9 @@ fn a_recovery_that_has_lost_a_follow_shows_no_host_half_a_backup() {
         let kept = sites.volume("a").snapshots.oldest_first().last().unwrap().name.clone();
         let (id, ask) = (
             sites.volume("a").id,
-            RollbackAsk { snapshot: kept, discard: true, ..Default::default() },
+            api::RollbackVolumeRequest { snapshot: kept, discard: true, ..Default::default() },
         );
-        sites.ask(async move |it| it.admin().roll_back(id, ask).await).await.unwrap();
+        sites.ask(async move |it| it.control().roll_back(id, ask).await).await.unwrap();
         until(&scene, "it is whole", || sites.volume("a").rewrites.rolling_back().is_none()).await;
         sites.assert_has("a", &sites.backups[&2]).await;
     });

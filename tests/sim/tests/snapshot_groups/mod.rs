@@ -8,11 +8,15 @@ use std::time::Duration;
 
 use ballast_block::{Level, NodeId};
 use ballast_cluster::Code;
+use ballast_cluster::Error;
 use ballast_cluster::backups::Schedule;
+use ballast_control::Node;
+use ballast_control::backups;
+use ballast_control::control::READY_MAX;
+use ballast_control::error::LookupError;
+use ballast_control::snapshot_groups;
+use ballast_control::snapshot_groups::Created;
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::snapshot_groups::{self, Created};
-use ballast_node::admin::{AdminError, READY_MAX, backups};
-use ballast_node::node::Node;
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::env::network::Link;
 use ballast_sim::host::nbd::Command;
@@ -46,9 +50,9 @@ fn creation(
     node: Node,
     name: &str,
     volumes: usize,
-) -> impl Future<Output = Result<Created, AdminError>> + use<> {
+) -> impl Future<Output = Result<Created, Error>> + use<> {
     let (name, volumes) = (name.to_owned(), Vec::from_iter((0..volumes).map(volume_name)));
-    async move { snapshot_groups::create(node.admin(), &name, &volumes, READY_MAX).await }
+    async move { snapshot_groups::create(node.control(), None, &name, &volumes, READY_MAX).await }
 }
 
 /// Takes a group while the chain follows `plan`. Checks it, and returns the number of attempts.
@@ -57,7 +61,7 @@ async fn cut(
     at: NodeId,
     name: &str,
     plan: impl Fn(usize) -> Step,
-) -> Result<u32, AdminError> {
+) -> Result<u32, Error> {
     let before = chain.acknowledged();
     let asked = scene.ask(at, |node| creation(node, name, chain.hosts.len()));
     let Created { group, effort } = chain.during(scene, plan, asked).await?;
@@ -107,17 +111,20 @@ fn requests_for_one_name_get_one_group_also_after_its_volumes_are_deleted() {
         assert_eq!(one.group, other.group);
         assert_ne!(one.effort.is_some(), other.effort.is_some());
         until_tidy(&scene, N1, 1_000).await;
-        let Err(AdminError::Refused(refusal)) = ask(N3, 3).await else { panic!("it is taken") };
+        let refusal = ask(N3, 3).await.expect_err("it is taken");
         assert_eq!(refusal.code, Code::AlreadyExists);
 
-        let deleted = scene.ask(N1, async |node| node.admin().delete_volume("vol-0").await);
+        let deleted = scene.ask(N1, async |node| node.control().delete_volume("vol-0").await);
         assert_eq!(deleted.await, Ok(true));
         assert_eq!(ask(N3, 2).await.unwrap().group, one.group);
-        let delete = async |node: Node| snapshot_groups::delete(node.admin(), "g", false).await;
+        let delete = async |node: Node| snapshot_groups::delete(node.control(), "g", false).await;
         assert_eq!(scene.ask(N2, delete).await, Ok(Some(one.group)));
         assert_eq!(scene.node(N2).admin().cluster_state().snapshots().count(), 0);
         assert_eq!(scene.ask(N3, delete).await, Ok(None));
-        assert_eq!(ask(N3, 2).await.unwrap_err(), AdminError::VolumeUnknown("vol-0".to_owned()));
+        assert_eq!(
+            ask(N3, 2).await.unwrap_err(),
+            LookupError::VolumeNotFound("vol-0".to_owned()).into()
+        );
     });
 }
 
@@ -211,7 +218,7 @@ fn a_hold_that_expires_before_its_cut_gives_no_group() {
         let plan = |nth| chain.in_turn(nth);
         cast.delay(&scene, cast.late, HOLD_MS_MAX + 100);
         let (group, volume) = ("g".to_owned(), volume_name(1));
-        let refusal = AdminError::NotHeld { group, volume, attempts: 5 };
+        let refusal = Error::from(snapshot_groups::WritesNotHeld { group, volume, attempts: 5 });
         assert_eq!(cut((&scene, &chain), cast.asked, "g", plan).await, Err(refusal));
         assert!(chain.longest_ms.get() < HOLD_MS_MAX + STEP_MS, "{:?}", chain.longest_ms);
         scene.heal();
@@ -313,14 +320,14 @@ async fn a_schedule_owes_its_group(scene: Scene) {
         together: Some(Default::default()),
         ..Schedule::default()
     };
-    let set = async |it: Node| backups::schedules::set(it.admin(), schedule, &[], &[]).await;
+    let set = async |it: Node| backups::schedules::set(it.control(), schedule, &[], &[]).await;
     scene.ask(cast.asked, set).await.unwrap();
     let state = || scene.node(cast.asked).admin().cluster_state().clone();
     let groups = || Vec::from_iter(state().snapshot_groups().listed().cloned());
     let run = || {
         scene.ask(cast.asked, async |node: Node| {
             let seen = node.admin().cluster_state().backups().schedules()["s"].revision;
-            backups::schedules::run_now(node.admin(), "s", seen).await.unwrap()
+            backups::schedules::run_now(node.control(), "s", seen).await.unwrap()
         })
     };
     for count in 1..=2 {

@@ -80,7 +80,7 @@ fn create_db(state: &mut ClusterState, replicas: u32) -> Volume {
 fn well(replicas: u32) -> StatusReport {
     let mut state = three_nodes();
     let volume = create_db(&mut state, replicas);
-    for &replica in &volume.replicas {
+    for &replica in &volume.part.replicas {
         state.apply(Command::Replica(ReplicaCommand::Ready { replica }));
     }
     state.apply(Command::Replica(ReplicaCommand::GroupFormed { group_id: volume.part.group_id }));
@@ -96,7 +96,7 @@ fn well(replicas: u32) -> StatusReport {
         ..Default::default()
     };
     let report = |node: NodeId| {
-        let voters = || volume.replicas.iter().map(|id| id.0).collect();
+        let voters = || volume.part.replicas.iter().map(|id| id.0).collect();
         let own = state.replicas_on(node).map(|it| member(node, it.group_id.0, it.id.0, voters()));
         let replicas = [member(node, 0, node.0.into(), vec![1, 2, 3])].into_iter().chain(own);
         let (replicas, links) = (replicas.collect(), vec![1, 2, 3]);
@@ -192,9 +192,11 @@ fn a_creation_without_progress_for_a_minute_is_reported_with_its_cause() {
         status(report).reasons.into_iter().find(|it| it.code == "no-progress").map(|it| it.message)
     };
     assert_eq!([after(&mut report, 0), after(&mut report, 59)], [None, None]);
-    report.state.apply(Command::Replica(ReplicaCommand::Ready { replica: volume.replicas[0] }));
+    report
+        .state
+        .apply(Command::Replica(ReplicaCommand::Ready { replica: volume.part.replicas[0] }));
     assert_eq!(after(&mut report, 70), None, "that was progress");
-    let last = *report.state.replica(volume.replicas[2]).unwrap();
+    let last = *report.state.replica(volume.part.replicas[2]).unwrap();
     node(&mut report, last.node.0).not_created.insert(last.id.0, "the pool is full".to_owned());
     let said = after(&mut report, 130).unwrap();
     assert!(said.contains("creation of volume db") && said.contains("the pool is full"), "{said}");
@@ -225,7 +227,7 @@ fn a_move_to_a_full_pool_is_blocked_and_nobody_is_told_to_replace_that() {
     let starts = report.state.pools().map(|pool| (pool.id, start)).collect();
     report.state.apply(Command::Cluster(ClusterCommand::RaiseLevel { to: Level::NEWEST, starts }));
     let db = report.state.find_volume("db").unwrap().clone();
-    let (add, drop) = (vec![PoolId::from_bytes([3; 16])], db.replicas.clone());
+    let (add, drop) = (vec![PoolId::from_bytes([3; 16])], db.part.replicas.clone());
     let begin = db.change_command(Step::Begin {
         add,
         drop,
@@ -293,9 +295,12 @@ fn an_open_node_takes_the_place_of_ok_and_of_nothing_worse() {
 fn a_record_from_before_a_move_is_shown_with_the_health_of_the_present_replicas() {
     let report = well(3);
     let mut older = report.state.find_volume("db").unwrap().clone();
-    older.replicas[0].0 += 100;
+    older.part.replicas[0].0 += 100;
     assert_eq!(StatusReport::volume(&report, &older).health(), api::VolumeHealth::Ok);
-    assert_eq!(report.replicas_of(&older).iter().filter(|it| it.in_sync).count(), 3);
+    assert_eq!(
+        report.with_joining(&older).filter(|replica| report.replica(replica).in_sync).count(),
+        3
+    );
 }
 
 #[test]

@@ -173,13 +173,13 @@ pub(crate) struct RestoredAskV1 {
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct RestoredV1 {
     #[prost(bool, tag = "3")]
-    pub(crate) is_restored: bool,
+    pub is_restored: bool,
     /// A standby's job has begun to write over the volume, and not finished.
     #[prost(bool, tag = "4")]
-    pub(crate) is_half_written: bool,
+    pub is_half_written: bool,
     /// Changes with each recovery of the volume's group.
     #[prost(uint64, tag = "5")]
-    pub(crate) recoveries: u64,
+    pub recoveries: u64,
 }
 
 impl Call for RestoredAskV1 {

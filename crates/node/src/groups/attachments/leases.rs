@@ -64,7 +64,7 @@ impl Call for CommitLeasesV1 {
 pub struct CommittedV1 {
     /// The lease that the caller named is no longer among them.
     #[prost(bool, tag = "7")]
-    pub(crate) lease_ended: bool,
+    pub lease_ended: bool,
 }
 
 impl LeaderCall for CommitLeasesV1 {

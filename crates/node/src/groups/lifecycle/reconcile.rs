@@ -443,6 +443,7 @@ async fn remove(groups: &Rc<Groups>, replica: &Replica) {
 
 #[cfg(test)]
 mod tests {
+    use ballast_cluster::volumes::VolumeCommand;
     use std::collections::BTreeMap;
 
     use ballast_block::{ClusterId, Level, NodeId, ReplicaId, ShardId, VolumeId};

@@ -86,10 +86,7 @@ impl JobClient {
     }
 
     /// Trims the runs without bytes. Must run to its end, as a host's write must.
-    pub async fn write(
-        &self,
-        runs: Vec<(Range<u64>, Option<Bytes>)>,
-    ) -> Result<(), IoError> {
+    pub async fn write(&self, runs: Vec<(Range<u64>, Option<Bytes>)>) -> Result<(), IoError> {
         let write = |(blocks, bytes): &(Range<u64>, Option<Bytes>)| {
             let range = bytes_of(blocks);
             self.0.execute(match bytes {

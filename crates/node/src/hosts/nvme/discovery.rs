@@ -94,7 +94,8 @@ async fn paths_of(hosts: &Hosts, host: &str) -> Vec<Entry> {
             let entry = |node: NodeId| {
                 Some(Entry { subsystem, port: node.0 as u16, address: *portals.get(&node)? })
             };
-            entries.extend(serving_nodes(&state, volume.part.group_id).into_iter().filter_map(entry));
+            entries
+                .extend(serving_nodes(&state, volume.part.group_id).into_iter().filter_map(entry));
         }
     }
     entries
