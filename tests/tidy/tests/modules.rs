@@ -12,29 +12,8 @@ use ballast_tidy::{SourceFile, mask, rust_files, words};
 const ALLOWED_CYCLES: [(&str, &[&str]); 2] =
     [("raft-store/src/", &["log", "pool", "replica"]), ("raft-store/src/", &["entry", "types"])];
 
-/// Source directories that have other cycles. The test fails when one of them has none left, so
-/// that the directory is then checked like the rest.
-const WITH_CYCLES: [&str; 16] = [
-    "crates/api/src/",
-    "crates/cluster/src/",
-    "crates/env/src/",
-    "crates/extent-map/src/",
-    "crates/operator/src/",
-    "crates/repository/src/",
-    "crates/secure/src/",
-    "crates/volume/src/",
-    "crates/worker/src/",
-    "daemon/src/",
-    "nvme-tcp/src/",
-    "tests/e2e/src/",
-    "tests/sim/src/",
-    "tools/src/bin/backup/",
-    "tools/src/bin/ballastctl/",
-    "tools/src/bin/inspect/",
-];
-
-/// A module whose submodules are checked like those of a crate, and the module's path.
-const ADMIN_SERVICE: (&str, &str) = ("daemon/src/admin/", "crate::admin::");
+/// The simulated world, its machines and the cluster in it call each other.
+const SIMULATOR: &str = "tests/sim/src/";
 
 /// The modules that each module uses.
 type Imports = BTreeMap<String, BTreeSet<String>>;
@@ -60,12 +39,12 @@ fn first_names(text: &str) -> Vec<&str> {
     names
 }
 
-/// What a module `depth` levels under the root uses of the root, whose own path is `root`.
-fn used<'a>(code: &'a str, root: &str, depth: usize) -> BTreeSet<&'a str> {
+/// What a module `depth` levels under the root uses of the root.
+fn used<'a>(code: &'a str, depth: usize) -> BTreeSet<&'a str> {
     let up = "super::".repeat(depth);
     let paths = words(code, "crate").chain(words(code, "super"));
     let paths = paths.filter(|&at| !code[..at].ends_with("::")).map(|at| &code[at..]);
-    let inside = paths.filter_map(|path| path.strip_prefix(root).or(path.strip_prefix(&up)));
+    let inside = paths.filter_map(|path| path.strip_prefix("crate::").or(path.strip_prefix(&up)));
     inside.flat_map(first_names).collect()
 }
 
@@ -77,7 +56,7 @@ fn origin<'a>(root_code: &'a str, name: &'a str) -> &'a str {
     import.map_or(name, |path| first_names(path.trim_start_matches("crate::"))[0])
 }
 
-fn imports(files: &[SourceFile], directory: &str, root: &str) -> Imports {
+fn imports(files: &[SourceFile], directory: &str) -> Imports {
     let (mut imports, mut root_code) = (Imports::new(), String::new());
     for file in files {
         let Some(path) = file.path.strip_prefix(directory) else { continue };
@@ -88,7 +67,7 @@ fn imports(files: &[SourceFile], directory: &str, root: &str) -> Imports {
         } else if !path.contains("tests") && !path.starts_with("bin/") {
             let parts =
                 Vec::from_iter(path.trim_end_matches(".rs").trim_end_matches("/mod").split('/'));
-            let names = used(code, root, parts.len()).into_iter().map(str::to_owned);
+            let names = used(code, parts.len()).into_iter().map(str::to_owned);
             imports.entry(parts[0].to_owned()).or_default().extend(names);
         }
     }
@@ -126,24 +105,22 @@ fn top_level_modules_form_no_cycle() {
     let sources = files.iter().map(|file| file.path.as_str()).filter(|path| path.contains("/src/"));
     let crates =
         sources.filter_map(|path| path.strip_suffix("lib.rs").or(path.strip_suffix("main.rs")));
-    let roots =
-        BTreeMap::from_iter(crates.map(|directory| (directory, "crate::")).chain([ADMIN_SERVICE]));
     let mut findings = Vec::new();
-    for (directory, root) in roots {
-        let imports = imports(&files, directory, root);
+    for directory in crates.filter(|&directory| directory != SIMULATOR) {
+        let imports = imports(&files, directory);
         let mut cycles = cycles(&imports);
         cycles.retain(|cycle| !ALLOWED_CYCLES.contains(&(directory, cycle)));
-        if cycles.is_empty() == WITH_CYCLES.contains(&directory) {
+        if !cycles.is_empty() {
             findings.push(format!("{directory} has the cycles {cycles:?}"));
         }
     }
-    assert!(findings.is_empty(), "cycles differ from WITH_CYCLES:\n  {}", findings.join("\n  "));
+    assert!(findings.is_empty(), "modules import each other:\n  {}", findings.join("\n  "));
 }
 
 #[test]
 fn every_way_to_name_another_module_is_seen() {
     let code = "use crate::{a::{x, y}, b,}; use super::own; super::super::c::f(); crate::d::T;";
-    assert_eq!(used(code, "crate::", 2), BTreeSet::from(["a", "b", "c", "d"]));
+    assert_eq!(used(code, 2), BTreeSet::from(["a", "b", "c", "d"]));
 }
 
 #[test]
@@ -156,5 +133,5 @@ fn a_cycle_through_a_re_export_is_found() {
         file("b/inner.rs", "use crate::{Thing, c};"),
         file("c.rs", ""),
     ];
-    assert_eq!(cycles(&imports(&files, "src/", "crate::")), [vec!["a", "b"]].into());
+    assert_eq!(cycles(&imports(&files, "src/")), [vec!["a", "b"]].into());
 }

@@ -1,6 +1,7 @@
 //! The operator makes a cluster of real nodes. Kubernetes is a stand-in here, and the test plays
 //! the kubelet; `tests/e2e/tests/kubernetes/life.rs` has the real ones.
 
+#[path = "../../../../crates/operator/src/tests/api.rs"]
 mod api;
 mod tls;
 

@@ -68,7 +68,10 @@ fn changes_a_volume(scene: &mut Scene) {
     assert!(scene.browser.text("[role=alert]").contains("GiB"), "it says what is allowed");
     scene.browser.click("Cancel");
     let plan = scene.plan("Grow", &[("size", "1MiB")], "volume resize logs --size 1MiB");
-    assert!(plan.contains("can only grow"), "{plan}");
+    assert!(
+        plan.contains("The cluster would refuse this") && plan.contains("can't shrink"),
+        "{plan}"
+    );
     scene.browser.click("Grow");
     scene.shows("#state", "failed");
     scene.browser.click("Go back");
