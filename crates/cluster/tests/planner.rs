@@ -8,7 +8,7 @@ use ballast_block::DiskClass::{Hdd, Ssd};
 use ballast_block::{Level, NodeId, NodeShard, ShardId, VolumeId};
 use ballast_cluster::health::{NodeReportV1, Observation, ReplicaReportV1, Role, WatchV1};
 use ballast_cluster::nodes::RosterCommand;
-use ballast_cluster::planner::{Hold, Move, Patience, Turn, plan};
+use ballast_cluster::planner::{Hold, Move, Patience, Turn, VERIFICATIONS_MAX, plan};
 use ballast_cluster::pools::{DiskChange, PoolCommand};
 use ballast_cluster::replicas::{Cause, Motive, ReplicaCommand, Step};
 use ballast_cluster::trash::TrashCommand;
@@ -408,6 +408,24 @@ fn a_volume_that_is_being_verified_holds_no_other_move_up() {
     let mut model = Model::new("a a a b", &[1, 1]);
     modify(&mut model.state, 1, Modification { replicas: Some(1), ..Default::default() });
     assert_eq!(Vec::from_iter(model.settle().iter().map(|it| it.motive)), [Motive::Spread]);
+}
+
+#[test]
+fn the_planner_opens_only_the_verifications_that_can_run() {
+    let mut model = Model::new("a a a a", &[1; VERIFICATIONS_MAX + 2]);
+    rise(&mut model.state, Level(7));
+    for id in 1..=VERIFICATIONS_MAX + 2 {
+        modify(&mut model.state, id as _, Modification { replicas: Some(1), ..Default::default() });
+    }
+    for _ in 0..2 {
+        for planned in model.plan() {
+            if let Turn::Due(command) = planned.turn {
+                open(&mut model.state, command);
+            }
+        }
+        let verifying = model.state.volumes().filter(|it| it.part.is_verifying());
+        assert_eq!(verifying.count(), VERIFICATIONS_MAX);
+    }
 }
 
 /// A volume whose goal of one replica is being verified.

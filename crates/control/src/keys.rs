@@ -71,7 +71,7 @@ impl Handler for rpc::ListKeys {
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
         let report = cx.report(if request.brief { Cover::NODE } else { Cover::All }).await;
-        Ok(cx.server.compute(move || list(&report)).await)
+        cx.compute(move || list(&report)).await
     }
 }
 

@@ -93,7 +93,7 @@ fn run_controllers(node: &Node) {
     node.run_controller(events::NodeEvents(control()));
     node.run_controller(trash::Expiry(control()));
     node.run_controller(replicas::Verifications(control()));
-    node.run_controller(replicas::GoalReductions(control()));
+    node.run_controller(replicas::GoalReductions(control(), Default::default()));
     node.run_controller(snapshot_groups::OwedGroups(control()));
     node.run_controller(snapshot_groups::PendingGroups(control()));
     node.run_controller(backups::housekeeping::Housekeeping(control()));

@@ -40,7 +40,7 @@ impl Handler for rpc::GetStatus {
         if cx.origin.caller.host().is_some() {
             cx.check(Needs::Migrated)?;
         }
-        Ok(cx.study(status).await)
+        cx.study(status).await
     }
 }
 

@@ -81,7 +81,7 @@ impl Handler for rpc::ListNodes {
     async fn run(cx: &Context, _: Self::Request) -> Result<Self::Response> {
         let report = cx.report(Cover::NODE).await;
         let list = move || report.state.nodes().map(|node| report.node(node)).collect();
-        Ok(api::ListNodesResponse { nodes: cx.server.compute(list).await })
+        Ok(api::ListNodesResponse { nodes: cx.compute(list).await? })
     }
 }
 
@@ -95,7 +95,7 @@ impl Handler for rpc::GetNode {
             let node = report.state.node(id).map(|node| report.node(node));
             Ok(api::GetNodeResponse { node, pools: report.pools(Some(id)) })
         };
-        cx.study(show).await
+        cx.study(show).await?
     }
 }
 
@@ -140,7 +140,7 @@ impl Handler for rpc::RemoveNode {
         let is_electing = |report: &StatusReport| {
             matches!(report.check_is_dead(id), Err(AbandonError::SyncNotKnown { .. }))
         };
-        let dead = if request.dead { Some(cx.report_after(is_electing).await.seen) } else { None };
+        let dead = if request.dead { Some(cx.report_after(is_electing).await?.seen) } else { None };
         let is_removed = cx.remove_node(id, dead.as_ref(), cx.patience(REMOVAL_MAX)).await?;
         let waits_for = if is_removed { String::new() } else { removal_waits_for(&cx.state(), id) };
         Ok(api::RemoveNodeResponse { waits_for })
@@ -157,7 +157,7 @@ impl Handler for rpc::CheckStop {
             in_the_way: report.shortfalls(&nodes).iter().map(ToString::to_string).collect(),
             leaders: count(report.leads_to_hand_over(&nodes)),
         };
-        Ok(cx.server.compute(check).await)
+        cx.compute(check).await
     }
 }
 

@@ -58,7 +58,7 @@ impl Handler for rpc::GetPlan {
         if !request.drain_of.is_empty() {
             cx.read_barrier().await?;
         }
-        cx.study(move |report| plan_for(report, &request)).await
+        cx.study(move |report| plan_for(report, &request)).await?
     }
 }
 

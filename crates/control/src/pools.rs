@@ -32,7 +32,7 @@ impl Handler for rpc::ListPools {
                 given(&request.node).map(|name| find_node(&report.state, name)).transpose()?;
             Ok(api::ListPoolsResponse { pools: report.pools(node) })
         };
-        cx.study(list).await
+        cx.study(list).await?
     }
 }
 
@@ -62,7 +62,7 @@ impl Handler for rpc::ReplacePool {
     }
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
-        let report = cx.report_after(|report| waits_for_election(report, &request)).await;
+        let report = cx.report_after(|report| waits_for_election(report, &request)).await?;
         let (pool, least_bytes) = to_replace(&report, &request)?;
         cx.audit.set_subject(&format!("{} of {}", pool.id, request.node));
         let response = cx.replace_pool(&report, pool.id, request.force).await?;

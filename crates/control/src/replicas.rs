@@ -12,12 +12,13 @@ use ballast_api::{rpc, v1 as api};
 use ballast_block::VolumeId;
 use ballast_cluster::health::Role as RaftRole;
 use ballast_cluster::health::{Observation, check_replicas};
+use ballast_cluster::planner::VERIFICATIONS_MAX;
 use ballast_cluster::planner::changes::{self, Observed, Wish};
 use ballast_cluster::replicas::{
-    Cause, Motive, ReplicaError, Step, source_of, verifies_reductions,
+    Cause, Motive, ReplicaError, Step, clones_of, source_of, verifies_reductions,
 };
 use ballast_cluster::volumes::{Modification, VolumeError, handle};
-use ballast_cluster::{ClusterState, Code, Command, Error, Replica, ReplicaState, Volume};
+use ballast_cluster::{ClusterState, Code, Coded, Command, Error, Replica, ReplicaState, Volume};
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 use ballast_node::controller::{Controller, Requeue, SAFETY_PASS, Schedule};
@@ -40,15 +41,27 @@ const DELETION_MAX: Duration = Duration::from_secs(2);
 
 const ROUND: Duration = Duration::from_secs(1);
 
-/// Volumes that the cluster verifies at a time before it drops their replicas. Each keeps the disks
-/// of all its replicas busy.
-const VERIFICATIONS_MAX: usize = 4;
-
 /// After an attempt, a volume is left alone for so many times as long as that took, and for this
 /// long at least. Lasting damage must not keep its disks busy.
 const REST_FACTOR: u32 = 10;
 
 const REST_MIN: Duration = Duration::from_secs(10);
+
+#[derive(Debug, thiserror::Error, Coded)]
+pub enum ReductionError {
+    #[code(Unavailable)]
+    #[error(
+        "volume {0:?} keeps its replicas until it is verified, which goes on without this request: \
+         ask again, or see `ballastctl volume show`"
+    )]
+    ReductionIsPending(String),
+    #[code(FailedPrecondition)]
+    #[error(
+        "volume {0:?} is deleted, and the cluster verifies such a volume only from feature level 7 \
+         on: run `ballastctl volume verify`, and then add --no-verify"
+    )]
+    DeletedVolumeNotVerified(String),
+}
 
 impl Handler for rpc::ListReplicas {
     const ROLES: &[Role] = READERS;
@@ -69,7 +82,7 @@ impl Handler for rpc::ListReplicas {
                 replicas: wanted.map(|replica| report.replica(replica)).collect(),
             })
         };
-        cx.study(list).await
+        cx.study(list).await?
     }
 }
 
@@ -110,7 +123,7 @@ impl Handler for rpc::ChangeReplicas {
                 as_goal = changed.id != volume.id
                     || changed.part.change().is_none() && goal_of(&cx.state()) == Some(*count);
                 if as_goal && changed.id == volume.id {
-                    until_planned(cx, changed).await
+                    until_planned(cx, changed).await?
                 } else {
                     changed
                 }
@@ -134,15 +147,17 @@ impl Handler for rpc::ChangeReplicas {
 }
 
 /// Gives the planner some time to begin the change for a volume's goal. A client of 0.2.0 waits
-/// only for a change that is open.
-async fn until_planned(cx: &Context, volume: Volume) -> Volume {
+/// only for a change that is open, and would take any earlier answer for the end.
+async fn until_planned(cx: &Context, volume: Volume) -> Result<Volume> {
     let has_begun = |state: &ClusterState| {
         state
             .volume(volume.id)
             .is_none_or(|now| now.part.change().is_some() || now.goal.replicas.is_none())
     };
-    cx.until(cx.patience(READY_MAX), has_begun).await;
-    cx.state().volume(volume.id).cloned().unwrap_or(volume)
+    if !cx.until(cx.patience(READY_MAX), has_begun).await {
+        return Err(ReductionError::ReductionIsPending(volume.name).into());
+    }
+    Ok(cx.state().volume(volume.id).cloned().unwrap_or(volume))
 }
 
 fn move_wish(state: &ClusterState, volume: &Volume, asked: &api::ReplicaMove) -> Result<Wish> {
@@ -181,6 +196,16 @@ impl Control {
             self.until(DELETION_MAX, is_deleted).await;
             plan_up(&self.observe_for_change(&volume).await, id, wish, with_source, skip_verify)
         };
+        if skip_verify {
+            let end_verification = async |volume: Volume| {
+                let is_same = volume.part.change().is_some_and(
+                    |change| matches!(wish, Wish::Count(count) if count == change.replica_count),
+                );
+                let cancel = volume.change_command(Step::Cancel(Cause::Asked));
+                Ok(((is_same && volume.part.is_verifying()).then_some(cancel), volume))
+            };
+            self.take_step(id, end_verification).await?;
+        }
         let changed = self.take_step(id, plan).await?;
         if let Wish::Count(count) = wish {
             // Sources first, because no clone's goal may be above its source's.
@@ -211,7 +236,16 @@ impl Control {
                 volume,
             ))
         };
-        self.take_step(volume, plan).await
+        let cancelled = self.take_step(volume, plan).await?;
+        // `with_source` may have given clones goals that their source will now never allow.
+        let stranded = wider_clones(&self.state(), volume, cancelled.replica_count);
+        for clone in stranded {
+            let end_goal = async |clone: Volume| {
+                Ok((replace_goal(&self.state(), &clone, clone.replica_count), clone))
+            };
+            self.take_step(clone, end_goal).await?;
+        }
+        Ok(cancelled)
     }
 
     /// Lets the volume's open change, if it has one, go on without the blocks that no replica can
@@ -276,6 +310,9 @@ fn plan_up(
         (Ok(Some(plan)), Wish::Count(count))
             if plan.is_reduction && !skip_verify && !verifies_reductions(state) =>
         {
+            if volume.is_deleted() {
+                return Err(ReductionError::DeletedVolumeNotVerified(volume.name.clone()).into());
+            }
             Some(set_goal(state, id, count))
         }
         (Ok(Some(plan)), _) => Some(plan.command),
@@ -290,6 +327,17 @@ fn plan_up(
 fn clones_up_to(state: &ClusterState, id: VolumeId, source: VolumeId) -> Vec<VolumeId> {
     let chain = std::iter::successors(state.volume(id), |volume| source_of(state, volume));
     chain.map(|volume| volume.id).take_while(|&id| id != source).collect()
+}
+
+/// The clones of `source` whose goal is above `count` replicas, each after its own such clones.
+fn wider_clones(state: &ClusterState, source: VolumeId, count: u32) -> Vec<VolumeId> {
+    let clones = state.volume(source).map_or_default(|source| clones_of(state, source));
+    let wider = clones.into_iter().filter(|clone| clone.goal.replicas > Some(count));
+    wider
+        .flat_map(|clone| {
+            wider_clones(state, clone.id, clone.replica_count).into_iter().chain([clone.id])
+        })
+        .collect()
 }
 
 fn set_goal(state: &ClusterState, volume: VolumeId, count: u32) -> Command {
@@ -397,18 +445,18 @@ impl Controller for Verifications {
 
 /// Below feature level 7: verifies each volume whose goal has fewer replicas, and then begins its
 /// change, on the node that plans.
-pub(crate) struct GoalReductions(pub(crate) Rc<Control>);
+pub(crate) struct GoalReductions(pub(crate) Rc<Control>, pub(crate) tokio::sync::Mutex<Recorder>);
 
 impl Controller for GoalReductions {
     type Key = VolumeId;
-    type Memory = Recorder;
+    type Memory = ();
     const SCHEDULE: Schedule = Schedule::poll(ROUND).concurrency(1);
 
     fn all(&self, _: &ClusterState) -> Vec<VolumeId> {
         self.0.to_reduce.borrow().clone()
     }
 
-    async fn reconcile(&self, id: VolumeId, recorder: &mut Recorder) -> Requeue {
+    async fn reconcile(&self, id: VolumeId, (): &mut ()) -> Requeue {
         let (control, start) = (&*self.0, self.0.env.now());
         let volume = control
             .state()
@@ -423,7 +471,8 @@ impl Controller for GoalReductions {
             Ok(()) => format!("is verified, and keeps {count} of its replicas"),
             Err(obstacle) => format!("keeps all its replicas for now: {obstacle}"),
         };
-        recorder.record(control, format!("goal: volume {} {outcome}", handle(&volume))).await;
+        let text = format!("goal: volume {} {outcome}", handle(&volume));
+        self.1.lock().await.record(control, text).await;
         Requeue::After(control.rest_after(start))
     }
 }

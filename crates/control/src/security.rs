@@ -43,7 +43,7 @@ impl Handler for rpc::GetSecurity {
 
     async fn run(cx: &Context, _: Self::Request) -> Result<Self::Response> {
         let caller = cx.origin.caller.to_string();
-        Ok(cx.study(|report| rules(&report, caller)).await)
+        cx.study(|report| rules(&report, caller)).await
     }
 }
 
@@ -91,7 +91,7 @@ impl Handler for rpc::RequireTls {
         if request.required {
             cx.check(Needs::Accepted)?;
             cx.read_barrier().await?;
-            let found = cx.study(move |report| obstacles(&report, traffic, request.force)).await;
+            let found = cx.study(move |report| obstacles(&report, traffic, request.force)).await?;
             if !found.is_empty() {
                 return Err(SecurityCallError::NotReadyForTls(traffic, found.join("; ")).into());
             }
@@ -120,7 +120,7 @@ impl Handler for rpc::Revoke {
                 let nodes = BTreeSet::from_iter(named.map(|node| node.id));
                 !nodes.is_empty() && !report.shortfalls(&nodes).is_empty()
             };
-            if cx.study(is_needed).await {
+            if cx.study(is_needed).await? {
                 return Err(SecurityCallError::NodeNeeded(identity.name().to_owned()).into());
             }
         }
@@ -146,11 +146,13 @@ impl Handler for rpc::Readmit {
 
 impl Handler for rpc::RevealLeaseSecrets {
     const ROLES: &[Role] = HOSTS;
+    const NEEDS: Needs = Needs::Serving;
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
         if !cx.config.security.takes_secrets() {
             return Ok(Default::default());
         }
+        cx.check(Needs::Migrated)?;
         if matches!(cx.origin.caller, Caller::Plain(_)) {
             return Err(SecurityCallError::SecretsNeedTls.into());
         }

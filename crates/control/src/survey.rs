@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use ballast_api::v1::preview_request::Request as Previewed;
 use ballast_api::{rpc, v1 as api};
+use ballast_cluster::Code;
 use ballast_cluster::health::Redundancy;
 use ballast_cluster::volumes::handle;
 use ballast_secure::Role;
@@ -23,7 +24,7 @@ impl Handler for rpc::GetSurvey {
         Ok(api::GetSurveyResponse {
             caller: caller.to_string(),
             allowed_calls: cx.server.calls_of(caller.role()).map(str::to_owned).collect(),
-            ..cx.study(move |report| survey(report, server.watcher())).await
+            ..cx.study(move |report| survey(report, server.watcher())).await?
         })
     }
 }
@@ -69,21 +70,35 @@ impl Handler for rpc::Preview {
         cx.read_barrier().await?;
         let (cx, mut preview) = (&cx.for_preview(), api::PreviewResponse::default());
         let outcome = match request {
-            Previewed::CreateVolume(request) => rpc::CreateVolume::run(cx, request).await.map(drop),
-            Previewed::ResizeVolume(request) => rpc::ResizeVolume::run(cx, request).await.map(drop),
-            Previewed::RollbackVolume(request) => {
-                rpc::RollbackVolume::run(cx, request).await.map(drop)
+            Previewed::CreateVolume(asked) => {
+                dry_run::<rpc::CreateVolume>(cx, asked).await.map(drop)
             }
-            Previewed::ChangeReplicas(request) => {
-                rpc::ChangeReplicas::run(cx, request).await.map(drop)
+            Previewed::ResizeVolume(asked) => {
+                dry_run::<rpc::ResizeVolume>(cx, asked).await.map(drop)
             }
-            Previewed::DeleteVolume(request) => rpc::DeleteVolume::run(cx, request)
+            Previewed::RollbackVolume(asked) => {
+                dry_run::<rpc::RollbackVolume>(cx, asked).await.map(drop)
+            }
+            Previewed::ChangeReplicas(asked) => {
+                dry_run::<rpc::ChangeReplicas>(cx, asked).await.map(drop)
+            }
+            Previewed::DeleteVolume(asked) => dry_run::<rpc::DeleteVolume>(cx, asked)
                 .await
                 .map(|deleted| preview.deleted = Some(deleted)),
         };
-        if let Err(error) = outcome {
-            (preview.error, preview.error_reason) = (error.message, error.reason.to_string());
+        match outcome {
+            // The real request may pass in a moment, or at another node.
+            Err(error) if error.code == Code::Unavailable => return Err(error),
+            Err(error) => {
+                (preview.error, preview.error_reason) = (error.message, error.reason.to_string())
+            }
+            Ok(()) => {}
         }
         Ok(preview)
     }
+}
+
+async fn dry_run<H: Handler>(cx: &Context, request: H::Request) -> Result<H::Response> {
+    cx.server.check_admin_only(&cx.origin, H::admin_only(&request))?;
+    H::run(cx, request).await
 }

@@ -51,7 +51,7 @@ impl Handler for rpc::ListTrash {
                 keep_deleted_seconds: report.state.keep_deleted_seconds(),
             })
         };
-        cx.server.compute(list).await
+        cx.compute(list).await?
     }
 }
 
@@ -173,7 +173,7 @@ async fn commit(control: &Control, due: &[(Elapsed, u64)], recorder: &mut Record
     );
     let count = TrashCommand::Count(due.iter().map(|&(elapsed, _)| elapsed).collect());
     // The next round tries again.
-    let _ = control.cluster.propose(&Command::Trash(count)).await;
+    let _ = control.decide(Command::Trash(count)).await;
     for (id, name) in over {
         if trash::is_purged(&control.state(), id) {
             recorder

@@ -358,7 +358,7 @@ impl Handler for rpc::ListVolumes {
     const NEEDS: Needs = Needs::Joined;
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
-        cx.study(move |report| page(&report, &request, |volume| !volume.is_deleted())).await
+        cx.study(move |report| page(&report, &request, |volume| !volume.is_deleted())).await?
     }
 }
 
@@ -503,7 +503,8 @@ impl Handler for rpc::DeleteVolume {
         // From here on by its id, because the name may pass to a volume that was not checked.
         let (id, origin) = (volume.id, api_origin(&cx.state(), &volume));
         let is_copy = origin.is_some_and(|origin| is_replay_copy(&volume.name, &origin.volume_id));
-        cx.near(id, async move |control: &Control| control.check_deletable(&volume).await).await?;
+        let check = async move |control: &Control| control.check_deletable(&volume).await;
+        cx.unless_caller_leaves(cx.near(id, check)).await??;
         if unless(LookupError::VOLUME_NOT_FOUND, cx.look_up_volume(&id.to_string()).await)?
             .is_none()
         {

@@ -6,6 +6,7 @@ use ballast_api::{rpc, v1 as api};
 use ballast_block::{BlockRange, NodeId};
 use ballast_cluster::Code;
 use ballast_cluster::leases::LeaseError;
+use ballast_cluster::nodes::Duty;
 use ballast_cluster::volumes::VolumeError;
 use ballast_sim::admin::{CloneSource, clone_request, lease_request, volume_near};
 use ballast_sim::ballast::{Sizes, volume_name};
@@ -95,6 +96,41 @@ fn one_request_widens_a_clone_and_all_its_sources() {
         let has_three =
             |name| scene.node(N1).control().find_volume(name).unwrap().replica_count == 3;
         scene.until("all have three replicas", || ["a", "b", "c"].into_iter().all(has_three)).await;
+    });
+}
+
+#[test]
+fn cancelling_the_change_of_a_source_ends_the_goals_of_its_clones() {
+    play(0, Sizes::default().with_snapshots(true), None, async |scene: Scene| {
+        let copy = |name, source: &str| clone_request(name, CloneSource::Volume(source.to_owned()));
+        for request in [volume_near("a", 1 << 20, 1, &[]), copy("b", "a"), copy("c", "b")] {
+            scene.serve::<rpc::CreateVolume>(N1, request).await.unwrap();
+        }
+        let has_goal = |name| scene.node(N1).control().find_volume(name).unwrap().has_goal();
+        let request = api::ChangeReplicasRequest { with_source: true, ..count("c", 3) };
+        scene.serve::<rpc::ChangeReplicas>(N1, request).await.unwrap();
+        assert!(has_goal("b") && has_goal("c"));
+        let cancel = api::ChangeReplicasRequest { wish: Some(Wish::Cancel(true)), ..count("a", 0) };
+        scene.serve::<rpc::ChangeReplicas>(N1, cancel).await.unwrap();
+        assert!(!has_goal("b") && !has_goal("c"));
+    });
+}
+
+#[test]
+fn a_node_is_not_removed_after_its_caller_has_given_up() {
+    play(0, Sizes { nodes: 4, ..Sizes::default() }, None, async |scene: Scene| {
+        let leader = scene.leader().unwrap();
+        let through = scene.nodes().into_iter().find(|&node| node != leader).unwrap();
+        scene.machine(leader).crash(Crash::PowerLoss);
+        // The call waits for the elections that follow.
+        let request = api::RemoveNodeRequest { node: leader.0.to_string(), dead: true };
+        tokio::select! {
+            biased;
+            answer = scene.serve::<rpc::RemoveNode>(through, request) => panic!("{answer:?}"),
+            () = scene.world.sleep_ms(100) => {}
+        }
+        scene.world.sleep_ms(20_000).await;
+        assert_eq!(scene.node(through).control().state().node(leader).unwrap().duty, Duty::Serving);
     });
 }
 

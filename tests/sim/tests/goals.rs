@@ -98,8 +98,19 @@ fn to_one(skip_verify: bool) -> api::ChangeReplicasRequest {
 
 async fn reduce(scene: &Scene, way: Way) {
     let Way::Goal = way else {
-        let answer = scene.serve::<rpc::ChangeReplicas>(N1, to_one(false)).await.unwrap();
-        return assert_eq!(answer.as_goal, matches!(way, Way::ChangeAtOldLevel));
+        let as_goal = match scene.serve::<rpc::ChangeReplicas>(N1, to_one(false)).await {
+            Ok(answer) => {
+                // A client of 0.2.0 takes an answer without a change for the end.
+                let volume = state(scene).volume_by_name(&volume_name(0)).unwrap().clone();
+                assert!(answer.changing || volume.replica_count == 1);
+                answer.as_goal
+            }
+            Err(error) => {
+                assert_eq!(error.reason.as_str(), "REDUCTION_IS_PENDING");
+                true
+            }
+        };
+        return assert_eq!(as_goal, matches!(way, Way::ChangeAtOldLevel));
     };
     ask_for(scene, 1).await;
 }
@@ -154,6 +165,18 @@ fn no_request_drops_a_replica_while_one_is_down_unless_it_skips_the_verification
             until_it_has(&scene, &host, 1).await;
         });
     }
+}
+
+#[test]
+fn a_second_request_skips_the_verification_that_the_first_began() {
+    play(0, sizes(3), None, async |scene: Scene| {
+        let host = written(&scene).await;
+        scene.machine(NodeId(3)).crash(Crash::PowerLoss);
+        reduce(&scene, Way::Change).await;
+        assert!(state(&scene).volumes().all(|it| it.part.is_verifying()));
+        scene.serve::<rpc::ChangeReplicas>(N1, to_one(true)).await.unwrap();
+        until_it_has(&scene, &host, 1).await;
+    });
 }
 
 #[test]

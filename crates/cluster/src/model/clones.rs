@@ -14,7 +14,7 @@ pub fn source_of<'a>(state: &'a ClusterState, clone: &Volume) -> Option<&'a Volu
 }
 
 /// The clones that rest directly on a snapshot of `source`, or wait for one.
-pub(crate) fn clones_of<'a>(state: &'a ClusterState, source: &Volume) -> Vec<&'a Volume> {
+pub fn clones_of<'a>(state: &'a ClusterState, source: &Volume) -> Vec<&'a Volume> {
     if source.snapshots.iter().all(|snapshot| snapshot.clones == 0) {
         return Vec::new();
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use ballast_block::{GroupId, NodeId, NodeShard};
 
 use super::changes::{self, Observed, Plan, Wish};
-use super::{Hold, Move, Patience, Turn};
+use super::{Hold, Move, Patience, Turn, VERIFICATIONS_MAX};
 use crate::commands::replicas::verifies_reductions;
 use crate::commands::{placement, stops};
 use crate::health::Observation;
@@ -354,6 +354,7 @@ impl<'a> Board<'a> {
             _ if to.is_empty() && is_resting => {
                 Turn::Held(Hold::NotVerified(changes.cancellation().unwrap_or_default()))
             }
+            _ if to.is_empty() && self.verifications() >= VERIFICATIONS_MAX => Turn::Queued,
             (Some(leader), Ok(Some(Plan { command, .. })))
                 if to.iter().all(|&to| self.allows((leader, to), motive, bytes)) =>
             {
@@ -365,6 +366,16 @@ impl<'a> Board<'a> {
         };
         let to = to.first().copied();
         self.moves.push(Move { volume: volume.id, from: None, to, motive, bytes, turn });
+    }
+
+    /// The verifications that are open, or that this plan begins.
+    fn verifications(&self) -> usize {
+        let verifies = |planned: &&Move| match planned.turn {
+            Turn::Verifying => true,
+            Turn::Due(_) => planned.from.is_none() && planned.to.is_none(),
+            _ => false,
+        };
+        self.moves.iter().filter(verifies).count()
     }
 
     /// Whether both ends of a copy have room for one more.

@@ -23,6 +23,10 @@ use crate::limits::MOVE_POOL_PERCENT_MAX;
 use crate::machine::Command;
 use crate::model::{ClusterState, Motive, Pool};
 
+/// Volumes that the cluster verifies at a time before it drops their replicas. Each keeps the disks
+/// of all its replicas busy, and takes no other change meanwhile.
+pub const VERIFICATIONS_MAX: usize = 4;
+
 /// How long the planner waits before it acts unasked. `None` means for ever.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Patience {

@@ -71,7 +71,7 @@ impl Controller for Housekeeping {
         }
         commands.extend(settled_doubt(control, rounds.count).await);
         for command in commands {
-            if control.cluster.propose(&command).await.is_err() {
+            if control.decide(command).await.is_err() {
                 break;
             }
         }

@@ -370,7 +370,7 @@ impl Controller for Standbys {
         Schedule::poll(ROUND).concurrency(STANDBY_LOOKS_MAX).backoff(RETRY_AFTER, RETRY_AFTER);
 
     fn all(&self, state: &ClusterState) -> Vec<VolumeId> {
-        if state.backups().repositories().is_empty() {
+        if !self.0.is_in_charge() || state.backups().repositories().is_empty() {
             return Vec::new();
         }
         state

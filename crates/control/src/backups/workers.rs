@@ -34,9 +34,9 @@ impl Handler for rpc::Work {
         let call = Call::from_bytes(request.body).ok_or(WorkerIsNewer)?;
         let volume =
             call.job().and_then(|job| Some(cx.state().backups().job(job)?.volume?.volume()));
-        let answer =
-            cx.near(volume, async move |control: &Control| answer(control, call).await).await?;
-        Ok(api::WorkerMessage { body: answer.to_bytes() })
+        // A read's blocks are copied on the volume's shard.
+        let encoded = async move |control: &Control| Ok(answer(control, call).await?.to_bytes());
+        Ok(api::WorkerMessage { body: cx.near(volume, encoded).await? })
     }
 }
 

@@ -7,9 +7,10 @@ use ballast_block::{ShardId, VolumeId};
 use ballast_env::clock::timeout;
 use ballast_node::groups::Cover;
 use futures_util::future::join_all;
+use tokio::sync::watch;
 
 use super::audit::AuditLine;
-use super::{Call, Origin, Server, ShardDown};
+use super::{Call, CallError, Origin, Server, ShardDown};
 use crate::control::{Control, Node};
 use crate::error::{RequestError, Result};
 use crate::report::StatusReport;
@@ -40,6 +41,7 @@ pub(crate) struct Context {
     pub(crate) server: Server,
     pub(crate) origin: Origin,
     pub(crate) audit: AuditLine,
+    caller_waits: watch::Sender<()>,
 }
 
 impl Deref for Context {
@@ -51,14 +53,15 @@ impl Deref for Context {
 }
 
 impl Context {
-    pub(super) fn new(node: Node, Call { server, origin, audit }: Call) -> Self {
-        Self { node, server, origin, audit }
+    pub(super) fn new(node: Node, Call { server, origin, audit, caller_waits }: Call) -> Self {
+        Self { node, server, origin, audit, caller_waits }
     }
 
     /// The same call, on a copy of the cluster's state and without an audit line.
     pub(crate) fn for_preview(&self) -> Self {
         let (server, origin) = (self.server.clone(), self.origin.clone());
-        Self { node: self.node.for_preview(), server, origin, audit: AuditLine::default() }
+        let (audit, caller_waits) = (AuditLine::default(), self.caller_waits.clone());
+        Self { node: self.node.for_preview(), server, origin, audit, caller_waits }
     }
 
     pub(crate) fn check(&self, needs: Needs) -> Result<()> {
@@ -89,6 +92,24 @@ impl Context {
     /// less, so that the caller still gets an answer.
     pub(crate) fn patience(&self, max: Duration) -> Duration {
         self.origin.timeout.map_or(max, |limit| max.min(limit / 2))
+    }
+
+    /// Drops `work` and fails once the caller has gone. For work that only the caller wants, and for
+    /// a wait before a destructive step, during which the caller may still think better of it.
+    pub(crate) async fn unless_caller_leaves<T>(&self, work: impl Future<Output = T>) -> Result<T> {
+        tokio::select! {
+            biased;
+            () = self.caller_waits.closed() => Err(CallError::CallerLeft.into()),
+            done = work => Ok(done),
+        }
+    }
+
+    /// [`Server::compute`]. Callers that give up and ask again leave no queue behind.
+    pub(crate) async fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T> {
+        self.unless_caller_leaves(self.server.compute(work)).await
     }
 
     /// Runs `work` on the shard that serves the volume, which has links to the volume's leader. Any
@@ -150,20 +171,26 @@ impl Context {
     pub(crate) async fn study<T: Send + 'static>(
         &self,
         work: impl FnOnce(StatusReport) -> T + Send + 'static,
-    ) -> T {
+    ) -> Result<T> {
         let report = self.report(Cover::All).await;
-        self.server.compute(|| work(report)).await
+        self.compute(|| work(report)).await
     }
 
     /// A report on all replicas, taken again for a few seconds while it shows an election to wait for.
-    pub(crate) async fn report_after(&self, waits: impl Fn(&StatusReport) -> bool) -> StatusReport {
-        for _ in 0..ELECTION_POLLS {
-            let report = self.report(Cover::All).await;
-            if !waits(&report) {
-                return report;
+    pub(crate) async fn report_after(
+        &self,
+        waits: impl Fn(&StatusReport) -> bool,
+    ) -> Result<StatusReport> {
+        self.unless_caller_leaves(async {
+            for _ in 0..ELECTION_POLLS {
+                let report = self.report(Cover::All).await;
+                if !waits(&report) {
+                    return report;
+                }
+                self.env.sleep(ELECTION_POLL).await;
             }
-            self.env.sleep(ELECTION_POLL).await;
-        }
-        self.report(Cover::All).await
+            self.report(Cover::All).await
+        })
+        .await
     }
 }

@@ -1,8 +1,8 @@
 //! Serves the calls of the API: checks the caller's role, runs the call's [`Handler`] on shard 0,
 //! and writes the audit line.
 //!
-//! [`Server`] is shared by all threads of a process, and knows no transport. A handler runs to its
-//! end even if its caller has gone.
+//! [`Server`] is shared by all threads of a process, and knows no transport. A handler is never
+//! dropped. It learns that its caller has gone only in [`Context::unless_caller_leaves`].
 
 mod audit;
 mod context;
@@ -22,7 +22,7 @@ use ballast_secure::Role;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use prost::{DecodeError, Message};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use self::audit::AuditLine;
 use crate::control::Node;
@@ -130,6 +130,9 @@ pub enum CallError {
     #[code(PermissionDenied)]
     #[error("{0} may not {1}: that needs the role admin")]
     NeedsRoleAdmin(Caller, &'static str),
+    #[code(Unavailable)]
+    #[error("the caller no longer waits for the answer")]
+    CallerLeft,
 }
 
 /// Who makes a call, and what its metadata says.
@@ -173,6 +176,8 @@ pub(crate) struct Call {
     pub(crate) server: Server,
     pub(crate) origin: Origin,
     pub(crate) audit: AuditLine,
+    /// Closed when the caller no longer waits for the answer.
+    pub(crate) caller_waits: watch::Sender<()>,
 }
 
 pub(crate) trait Routed {
@@ -291,15 +296,26 @@ impl Server {
             let decoded = (server.route(&path, &origin)?.decode)(request);
             let Decoded { admin_only, audit, run } =
                 decoded.map_err(CallError::RequestNotDecoded)?;
-            if let Some(action) = admin_only.filter(|_| origin.caller.role() != Role::Admin) {
-                return Err(server
-                    .refuse(&origin, CallError::NeedsRoleAdmin(origin.caller.clone(), action)));
-            }
+            server.check_admin_only(&origin, admin_only)?;
             let (audit, outcome) = AuditLine::begin(audit, &origin);
-            let answer = run(Call { server, origin, audit }).await;
+            let (caller_waits, _waiting) = watch::channel(());
+            let answer = run(Call { server, origin, audit, caller_waits }).await;
             outcome.log(answer.as_ref().err());
             answer
         })
+    }
+
+    pub(crate) fn check_admin_only(
+        &self,
+        origin: &Origin,
+        action: Option<&'static str>,
+    ) -> Result<()> {
+        match action.filter(|_| origin.caller.role() != Role::Admin) {
+            Some(action) => {
+                Err(self.refuse(origin, CallError::NeedsRoleAdmin(origin.caller.clone(), action)))
+            }
+            None => Ok(()),
+        }
     }
 
     /// [`Self::serve`] for a caller in this process.
