@@ -222,9 +222,12 @@ impl Machine {
     pub fn inject(&self, future: impl Future<Output = ()> + 'static) {
         let process = self.0.process.borrow().clone();
         if let Some(process) = process {
-            if let Some(tasks) = process.tasks.borrow().as_ref() {
-                let future: AnyFuture = Box::pin(future);
-                tasks.spawn_local(future);
+            let future: AnyFuture = Box::pin(future);
+            match process.tasks.try_borrow().as_deref() {
+                Ok(Some(tasks)) => drop(tasks.spawn_local(future)),
+                Ok(None) => {}
+                // The caller is itself a task of the process, on another shard.
+                Err(_) => drop(tokio::task::spawn_local(future)),
             }
             if let Some(waker) = process.waker.borrow().as_ref() {
                 waker.wake_by_ref();
