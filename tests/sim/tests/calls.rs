@@ -84,36 +84,56 @@ fn an_error_keeps_its_reason_on_every_node() {
     });
 }
 
+/// Makes `b` of the scene's volume, and `c` of `b`. A clone of an unwritten volume has no source.
+async fn clone_twice(scene: &Scene) {
+    let host = scene.host();
+    host.attach(N1).await;
+    host.must_write(BlockRange::new(0, 8)).await;
+    for (name, source) in [("b", volume_name(0)), ("c", "b".to_owned())] {
+        let request = clone_request(name, CloneSource::Volume(source));
+        scene.serve::<rpc::CreateVolume>(N1, request).await.unwrap();
+    }
+}
+
 #[test]
 fn one_request_widens_a_clone_and_all_its_sources() {
-    play(0, Sizes::default().with_snapshots(true), None, async |scene: Scene| {
-        let copy = |name, source: &str| clone_request(name, CloneSource::Volume(source.to_owned()));
-        for request in [volume_near("a", 1 << 20, 1, &[]), copy("b", "a"), copy("c", "b")] {
-            scene.serve::<rpc::CreateVolume>(N1, request).await.unwrap();
-        }
-        let request = api::ChangeReplicasRequest { with_source: true, ..count("c", 3) };
-        scene.serve::<rpc::ChangeReplicas>(N2, request).await.unwrap();
-        let has_three =
-            |name| scene.node(N1).control().find_volume(name).unwrap().replica_count == 3;
-        scene.until("all have three replicas", || ["a", "b", "c"].into_iter().all(has_three)).await;
-    });
+    play(
+        0,
+        Sizes { replicas: 1, ..Sizes::default() }.with_snapshots(true),
+        None,
+        async |scene: Scene| {
+            let a = volume_name(0);
+            clone_twice(&scene).await;
+            let request = api::ChangeReplicasRequest { with_source: true, ..count("c", 3) };
+            scene.serve::<rpc::ChangeReplicas>(N2, request).await.unwrap();
+            let has_three =
+                |name| scene.node(N1).control().find_volume(name).unwrap().replica_count == 3;
+            scene
+                .until("all have three replicas", || [&a, "b", "c"].into_iter().all(has_three))
+                .await;
+        },
+    );
 }
 
 #[test]
 fn cancelling_the_change_of_a_source_ends_the_goals_of_its_clones() {
-    play(0, Sizes::default().with_snapshots(true), None, async |scene: Scene| {
-        let copy = |name, source: &str| clone_request(name, CloneSource::Volume(source.to_owned()));
-        for request in [volume_near("a", 1 << 20, 1, &[]), copy("b", "a"), copy("c", "b")] {
-            scene.serve::<rpc::CreateVolume>(N1, request).await.unwrap();
-        }
-        let has_goal = |name| scene.node(N1).control().find_volume(name).unwrap().has_goal();
-        let request = api::ChangeReplicasRequest { with_source: true, ..count("c", 3) };
-        scene.serve::<rpc::ChangeReplicas>(N1, request).await.unwrap();
-        assert!(has_goal("b") && has_goal("c"));
-        let cancel = api::ChangeReplicasRequest { wish: Some(Wish::Cancel(true)), ..count("a", 0) };
-        scene.serve::<rpc::ChangeReplicas>(N1, cancel).await.unwrap();
-        assert!(!has_goal("b") && !has_goal("c"));
-    });
+    play(
+        0,
+        Sizes { replicas: 1, ..Sizes::default() }.with_snapshots(true),
+        None,
+        async |scene: Scene| {
+            let a = volume_name(0);
+            clone_twice(&scene).await;
+            let has_goal = |name| scene.node(N1).control().find_volume(name).unwrap().has_goal();
+            let request = api::ChangeReplicasRequest { with_source: true, ..count("c", 3) };
+            scene.serve::<rpc::ChangeReplicas>(N1, request).await.unwrap();
+            assert!(has_goal("b") && has_goal("c"));
+            let cancel =
+                api::ChangeReplicasRequest { wish: Some(Wish::Cancel(true)), ..count(&a, 0) };
+            scene.serve::<rpc::ChangeReplicas>(N1, cancel).await.unwrap();
+            assert!(!has_goal("b") && !has_goal("c"));
+        },
+    );
 }
 
 #[test]

@@ -170,7 +170,7 @@ async fn a_recovery_comes_between_a_request_and_its_cut(scene: Scene) {
     let first = scene.ask(N3, cut("first", 20_000)).await.unwrap();
     let second = scene.ask(N3, cut("second", 20_000)).await.unwrap();
     let listed = changes(&scene, N3, second.id, Some(first.id)).await;
-    assert_eq!(listed.unwrap_err().reason, ChangedBlocksError::BOOKMARK_UNKNOWN);
+    assert_eq!(listed.expect_err("it is trusted").reason, ChangedBlocksError::BOOKMARK_UNKNOWN);
 }
 
 #[test]

@@ -179,6 +179,8 @@ fn a_replica_whose_last_term_is_forgotten_gets_a_full_copy() {
         scene.level().await;
         scene.machine(N5).crash(Crash::PowerLoss);
         elect_often(&scene, &writer, 70).await;
+        // A replica whose last write is torn would wait for its peers, from which it is isolated.
+        scene.world.sleep_ms(500).await;
         scene.machine(N4).crash(Crash::PowerLoss);
         elect_often(&scene, &writer, 40).await;
         purge_logs(&scene).await;

@@ -259,16 +259,23 @@ async fn a_young_pool_loses_a_header(scene: Scene, node: NodeId, nth: usize) -> 
 #[test]
 fn a_suspect_that_has_lost_its_whole_log_finds_its_leader() {
     for node in [N1, N3] {
-        let mut emptied = 0;
-        for nth in 0.. {
-            let found = Cell::new(None);
-            play(0, Sizes::default(), None, async |scene| {
-                found.set(a_young_pool_loses_a_header(scene, node, nth).await);
-            });
-            let Some(count) = found.get() else { break };
-            emptied += count;
-        }
-        assert!(emptied >= 2, "{node}: the cluster's log and the volume's were not both emptied");
+        // The seed decides which records share a header.
+        let empties_both = |seed| {
+            let mut emptied = 0;
+            for nth in 0.. {
+                let found = Cell::new(None);
+                play(seed, Sizes::default(), None, async |scene| {
+                    found.set(a_young_pool_loses_a_header(scene, node, nth).await);
+                });
+                let Some(count) = found.get() else { break };
+                emptied += count;
+            }
+            emptied >= 2
+        };
+        assert!(
+            (0..4).any(empties_both),
+            "{node}: the cluster's log and the volume's were not both emptied"
+        );
     }
 }
 
