@@ -35,7 +35,6 @@ pub struct Connect {
 
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum ConnectError {
-    /// The name is none of Ballast's.
     #[error("that is no subsystem of Ballast: `ballastctl volume attach` prints the name")]
     NoSuchSubsystem,
     /// The subsystem has ended for good.
@@ -44,7 +43,6 @@ pub enum ConnectError {
     /// The host's name is not that of the lease.
     #[error("the lease is another host's: use the host NQN that `ballastctl volume attach` prints")]
     OtherHost,
-    /// The name has no lease.
     #[error("the name must end with `:lease:EPOCH`: `ballastctl volume attach` prints it")]
     LeaseNeeded,
     /// It may work later.

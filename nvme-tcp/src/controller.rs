@@ -22,7 +22,6 @@ pub(crate) mod register {
     pub const STATUS: u32 = 0x1c;
 }
 
-/// Identifiers of the features.
 pub(crate) mod feature {
     pub const ARBITRATION: u8 = 0x01;
     pub const POWER: u8 = 0x02;

@@ -20,7 +20,6 @@ pub enum SessionError {
         /// Where in the PDU.
         offset: u32,
     },
-    /// A PDU that may not come now.
     #[error("a PDU is out of sequence: {0}")]
     Sequence(&'static str),
     #[error("a header digest is wrong: check the network")]
@@ -28,13 +27,10 @@ pub enum SessionError {
     /// Data was damaged on its way. The host repeats the command on a new connection.
     #[error("a data digest is wrong: check the network")]
     DataDigest,
-    /// Data that was not asked for.
     #[error("data lies outside the range that was asked for")]
     DataOutOfRange,
-    /// More data than any command has.
     #[error("a PDU has {bytes} bytes of data; the limit is {TRANSFER_BYTES_MAX}")]
     TooMuchData { bytes: usize },
-    /// The other side sent a termination request.
     #[error("the other side has ended the connection with fatal status {0}")]
     Terminated(u16),
 }

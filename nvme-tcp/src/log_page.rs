@@ -4,7 +4,6 @@ use crate::identify::REVISION;
 use crate::status::{Answer, Status};
 use crate::wire::{Command, NAMESPACE, admin, io, set, set_text};
 
-/// Identifiers of the pages.
 pub(crate) mod id {
     pub const SUPPORTED: u8 = 0x00;
     pub const ERRORS: u8 = 0x01;

@@ -13,9 +13,7 @@ pub struct Status(pub u16);
 
 impl Status {
     pub const SUCCESS: Self = Self(0);
-    /// Invalid Command Opcode.
     pub const INVALID_OPCODE: Self = Self(0x4001);
-    /// Invalid Field in Command.
     pub const INVALID_FIELD: Self = Self(0x4002);
     /// Invalid Namespace or Format.
     pub const INVALID_NAMESPACE: Self = Self(0x400b);
@@ -38,9 +36,7 @@ impl Status {
     pub const NOT_READY: Self = Self(0x0082);
     /// Asynchronous Event Request Limit Exceeded.
     pub const TOO_MANY_EVENTS: Self = Self(0x4105);
-    /// Invalid Log Page.
     pub const INVALID_LOG: Self = Self(0x4109);
-    /// Feature Not Changeable.
     pub const NOT_CHANGEABLE: Self = Self(0x410e);
     /// Connect: Controller Busy. The host tries again.
     pub const BUSY: Self = Self(0x0181);

@@ -7,7 +7,6 @@ use bytes::BufMut;
 
 use crate::error::SessionError;
 
-/// Types of PDUs.
 pub(crate) mod pdu {
     pub const IC_REQ: u8 = 0x00;
     pub const IC_RESP: u8 = 0x01;

@@ -36,7 +36,6 @@ impl SalvagedPool {
         Ok(Self { shared, log_end })
     }
 
-    /// The pool's identity and layout.
     pub fn info(&self) -> &PoolInfo {
         self.shared.streams.info()
     }

@@ -74,7 +74,6 @@ pub struct Located {
     pub offset: u64,
     /// Length in bytes.
     pub bytes: u64,
-    /// Whether its checksum is right.
     pub whole: bool,
     pub detail: String,
 }

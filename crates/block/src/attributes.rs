@@ -61,19 +61,15 @@ pub type AttributeChanges = BTreeMap<Attribute, Option<u64>>;
 /// Text that is no attribute, or no value of one.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum AttributeError {
-    /// There is none of that name.
     #[error("there is no attribute {0:?}: use {all}", all = Attribute::ALL.map(Attribute::name).join(", "))]
     Unknown(String),
-    /// It can't have that value.
     #[error("{name} can't be {1:?}: use {allowed}", name = .0.name(), allowed = .0.allowed())]
     Invalid(Attribute, String),
-    /// There is no such class of disks.
     #[error("disks can't be {0:?}: use nvme, ssd or hdd, or {ANY_DISKS}")]
     DisksInvalid(String),
 }
 
 impl Attribute {
-    /// Every one.
     pub const ALL: [Self; 7] = [
         Self::Iops,
         Self::IopsPerGib,
@@ -144,9 +140,6 @@ impl Attribute {
     }
 
     /// Reads a value. `None` is the default.
-    ///
-    /// # Errors
-    /// [`AttributeError::Invalid`].
     pub fn parse(self, given: &str) -> Result<Option<u64>, AttributeError> {
         let text = given.trim();
         let value = match self {
@@ -200,10 +193,7 @@ fn shortened(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
-/// Reads attributes by their names.
-///
-/// # Errors
-/// [`AttributeError`], for the first that is wrong.
+/// Reads attributes by their names. The error is that of the first wrong one.
 pub fn parse_all(given: &BTreeMap<String, String>) -> Result<AttributeChanges, AttributeError> {
     let one = |(name, value): (&String, &String)| {
         let it = Attribute::named(name).ok_or_else(|| AttributeError::Unknown(shortened(name)))?;
@@ -221,9 +211,6 @@ pub fn to_text(changes: &AttributeChanges) -> BTreeMap<String, String> {
 pub const ANY_DISKS: &str = "any";
 
 /// Reads a class of disks, or [`ANY_DISKS`].
-///
-/// # Errors
-/// [`AttributeError::DisksInvalid`].
 pub fn parse_disks(text: &str) -> Result<Option<DiskClass>, AttributeError> {
     let class = (text != ANY_DISKS).then(|| text.parse()).transpose();
     class.map_err(|_| AttributeError::DisksInvalid(shortened(text)))
@@ -240,9 +227,7 @@ pub struct Limits {
     pub iops: Option<Rate>,
     /// Bytes a second.
     pub throughput: Option<Rate>,
-    /// See [`Attribute::Burst`].
     pub burst: u64,
-    /// See [`Attribute::BurstSeconds`].
     pub burst_seconds: u64,
 }
 
@@ -256,7 +241,6 @@ pub struct Rate {
 }
 
 impl Attributes {
-    /// These attributes after `changes`.
     pub fn with(mut self, changes: &AttributeChanges) -> Self {
         self.0.retain(|it, _| !changes.contains_key(it));
         self.0.extend(changes.iter().filter_map(|(&it, &value)| Some((it, value?))));

@@ -93,7 +93,6 @@ impl AlignedBuf {
         self.len
     }
 
-    /// Whether no byte is in use.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }

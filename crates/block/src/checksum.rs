@@ -2,7 +2,6 @@
 
 use crate::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 
-/// CRC-32 of `bytes`.
 pub fn crc32(bytes: &[u8]) -> u32 {
     crc32fast::hash(bytes)
 }

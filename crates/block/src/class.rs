@@ -1,5 +1,3 @@
-//! The kinds of disks that a volume can ask for.
-
 use std::fmt;
 use std::str::FromStr;
 
@@ -16,7 +14,6 @@ pub enum DiskClass {
     Hdd,
 }
 
-/// A word that names no [`DiskClass`].
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("{0:?} is no class of disks: use nvme, ssd or hdd")]
 pub struct DiskClassUnknown(String);

@@ -8,9 +8,7 @@ use crate::{AlignedBuf, ByteRange, Payload};
 /// One command of a host. A protocol session decodes it, the volume answers it.
 #[derive(Debug)]
 pub enum IoCommand {
-    /// Read bytes.
     Read {
-        /// What to read.
         range: ByteRange,
     },
     /// Write bytes: durable on a majority when answered.
@@ -22,11 +20,9 @@ pub enum IoCommand {
     },
     /// Read as zeroes from now on; the space is freed.
     Trim {
-        /// The range to trim: partial blocks are zeroed, whole blocks unmapped.
         range: ByteRange,
     },
     WriteZeroes {
-        /// The range to zero.
         range: ByteRange,
         /// Whether the space may be freed. Ballast keeps no reservation either way.
         may_unmap: bool,
@@ -35,7 +31,6 @@ pub enum IoCommand {
     Flush,
     /// Which parts hold data.
     BlockStatus {
-        /// The range to query.
         range: ByteRange,
     },
 }
@@ -67,7 +62,6 @@ impl ReadPart {
         }
     }
 
-    /// Whether it holds no bytes.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -85,16 +79,10 @@ pub struct StatusExtent {
 /// Why a command failed. Protocols map each to the code their specification names.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum IoError {
-    /// The range is not in the volume.
     #[error("range is outside the volume")]
     RangeOutside,
-    /// The command is larger than the transfer limit.
     #[error("command is larger than the limit of {limit} bytes")]
-    TooLarge {
-        /// The limit in bytes.
-        limit: u64,
-    },
-    /// A write on a read-only attachment.
+    TooLarge { limit: u64 },
     #[error("attachment is read-only")]
     ReadOnly,
     /// The pool has no space for it; nothing was proposed.

@@ -7,7 +7,6 @@ use thiserror::Error;
 /// The unit of the extent map and of every checksum: 4 KiB, in bytes.
 pub const BLOCK_SIZE: usize = 4096;
 
-/// `BLOCK_SIZE` as a 64-bit number, for offsets.
 pub const BLOCK_SIZE_U64: u64 = BLOCK_SIZE as u64;
 
 /// A range of whole blocks of a volume.
@@ -20,7 +19,6 @@ pub struct BlockRange {
 }
 
 impl BlockRange {
-    /// `count` blocks from `start`.
     pub fn new(start: u64, count: u32) -> Self {
         Self { start, count }
     }
@@ -56,7 +54,6 @@ pub struct ByteRange {
     pub length: u64,
 }
 
-/// A byte range that does not fit the volume.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 #[error("range of {length} bytes at {offset} is outside the volume of {size} bytes")]
 pub struct RangeOutsideVolume {
@@ -69,7 +66,6 @@ pub struct RangeOutsideVolume {
 }
 
 impl ByteRange {
-    /// `length` bytes from `offset`.
     pub fn new(offset: u64, length: u64) -> Self {
         Self { offset, length }
     }

@@ -216,7 +216,6 @@ impl Epoch {
         NonZeroU64::new(number).map(Self)
     }
 
-    /// Its number.
     pub fn get(self) -> u64 {
         self.0.get()
     }

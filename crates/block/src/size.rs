@@ -19,15 +19,11 @@ pub enum SizeError {
     /// `-1GiB`, `1.5GiB`, `GiB`
     #[error("{0:?} is not a whole number: write such as 512MiB")]
     NotANumber(String),
-    /// More than 64 bits.
     #[error("it is larger than any volume")]
     TooLarge,
 }
 
-/// Bytes of a size such as `512MiB`, `1TiB`, `10Gi` or `1048576B`.
-///
-/// # Errors
-/// [`SizeError`] for anything that can be misread.
+/// Bytes of a size such as `512MiB`, `1TiB`, `10Gi` or `1048576B`. Rejects ambiguous text.
 pub fn parse_size(text: &str) -> Result<u64, SizeError> {
     parse(text, unit_scale)
 }

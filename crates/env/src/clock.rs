@@ -1,5 +1,3 @@
-//! Time.
-
 use std::future::Future;
 use std::time::Duration;
 

@@ -1,5 +1,3 @@
-//! Connections.
-
 use std::fmt;
 use std::future::Future;
 use std::io;

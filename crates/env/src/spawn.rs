@@ -1,5 +1,3 @@
-//! Tasks of the shard.
-
 use std::future::Future;
 use std::pin::Pin;
 

@@ -33,7 +33,6 @@ pub(crate) struct Slot {
     pub at: PageAddress,
     /// When the versions of a chunk were replaced.
     pub label: Label,
-    /// The page, if it is in memory.
     pub page: Option<Rc<Page>>,
 }
 
@@ -93,7 +92,6 @@ impl Slots {
     }
 }
 
-/// What the directory knows of a range.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Range {
     /// The head, then chunks, oldest first.

@@ -61,9 +61,6 @@ mod version;
 mod tests;
 
 /// The pages that a map's root refers to directly, each with its checksum.
-///
-/// # Errors
-/// What is wrong with the root.
 pub fn pages_of(root: &[u8]) -> Result<Vec<(PageAddress, u32)>, &'static str> {
     let root = root::Root::decode(root)?;
     let lists = root.runs.into_iter().chain(root.leaves);

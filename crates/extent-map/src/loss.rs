@@ -75,7 +75,6 @@ impl LostBlocks {
         self.0.within(blocks)
     }
 
-    /// Their number.
     pub fn count(&self) -> u64 {
         self.runs().map(|(run, _)| run.end - run.start).sum()
     }

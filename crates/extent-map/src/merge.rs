@@ -120,7 +120,6 @@ struct Work {
 }
 
 impl State {
-    /// Merges what is unmerged in `range`.
     pub fn merge_range(
         &mut self,
         range: u32,

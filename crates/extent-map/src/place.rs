@@ -1,5 +1,3 @@
-//! Where a block lies in a pool.
-
 use std::fmt;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;

@@ -54,7 +54,6 @@ impl State {
 }
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// Whether [`Self::prune`] has something to do.
     pub fn needs_pruning(&self) -> bool {
         let unpruned = &self.state.borrow().unpruned;
         !unpruned.is_empty() || !unpruned.changed.is_empty() || self.has_wide_trim()

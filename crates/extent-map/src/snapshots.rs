@@ -38,7 +38,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         self.state.borrow().holds.has_snapshots()
     }
 
-    /// Whether the map has a snapshot at `sequence`.
     pub fn has_snapshot(&self, sequence: Sequence) -> bool {
         self.state.borrow().holds.is_snapshot(sequence.0)
     }

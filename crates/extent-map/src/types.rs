@@ -1,5 +1,3 @@
-//! The extent map's argument and result types, and the traits that it needs from other layers.
-
 use std::fmt;
 use std::future::Future;
 

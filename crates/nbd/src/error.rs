@@ -12,20 +12,12 @@ use crate::export::{ExportNameError, OpenExportError};
 pub enum SessionError {
     /// Unknown handshake flags. The protocol requires closing the connection.
     #[error("client set unknown handshake flags {flags:#010x}")]
-    UnknownClientFlags {
-        /// All flags it set.
-        flags: u32,
-    },
+    UnknownClientFlags { flags: u32 },
     /// Bad option magic: the peer is not an NBD client, or the stream is out of sync.
     #[error("client sent {found:#018x} where the magic number of an option belongs")]
-    BadOptionMagic {
-        /// The value received.
-        found: u64,
-    },
-    /// More data than an option can need.
+    BadOptionMagic { found: u64 },
     #[error("client sent option {option} with {length} bytes of data")]
     OptionTooLarge {
-        /// The option's number.
         option: u32,
         /// Its length in bytes.
         length: u32,
@@ -44,11 +36,7 @@ pub enum SessionError {
     ExportRefused(#[source] OpenExportError),
     /// Bad request magic: the stream is out of sync.
     #[error("client sent {found:#010x} where the magic number of a request belongs")]
-    BadRequestMagic {
-        /// The value received.
-        found: u32,
-    },
-    /// A write larger than any client may send.
+    BadRequestMagic { found: u32 },
     #[error("client sent a write of {length} bytes; the limit is {NBD_REQUEST_BYTES_MAX}")]
     WriteTooLarge {
         /// Its length in bytes.

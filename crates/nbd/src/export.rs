@@ -16,7 +16,6 @@ use crate::multi_conn::{SESSION_CONNECTIONS_MAX, SessionConnection};
 pub struct ExportName {
     /// The volume's name; `None` means the only volume there is.
     pub volume: Option<String>,
-    /// How it is to be used.
     pub access: Access,
     /// The epoch of the lease under which the client opens the volume.
     pub lease: Option<Epoch>,
@@ -30,7 +29,6 @@ pub struct ExportName {
     pub holds: bool,
 }
 
-/// How an export is to be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// Reads and writes: one attachment at a time.
@@ -39,13 +37,11 @@ pub enum Access {
     ReadOnly,
 }
 
-/// Why an export name is invalid.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum ExportNameError {
     /// The protocol asks for UTF-8.
     #[error("export name is not UTF-8")]
     NotUtf8,
-    /// Longer than a volume's name can be.
     #[error(
         "volume name in the export name has {length} bytes; no volume has more than {NAME_BYTES_MAX}"
     )]
@@ -53,10 +49,8 @@ pub enum ExportNameError {
         /// Its length in bytes.
         length: usize,
     },
-    /// A character that no volume's name has.
     #[error("volume name in the export name may hold only a-z, 0-9, '-' and '.'")]
     BadCharacter,
-    /// No snapshot can have this name or id.
     #[error(
         "snapshot in the export name must have 1 to {NAME_BYTES_MAX} bytes of a-z, 0-9, '-' and '.'"
     )]
@@ -64,7 +58,6 @@ pub enum ExportNameError {
     /// A snapshot was named without `ro`.
     #[error("a snapshot is read-only: open NAME@ro,snapshot=SNAPSHOT, or write to a clone of it")]
     SnapshotForWriting,
-    /// What follows the `@` is not known.
     #[error(
         "export name ends in an unknown \"@\" part; use NAME, NAME@ro to open it read-only, or \
          NAME@lease=EPOCH or NAME@ro,lease=EPOCH to open it under a lease; a reader may add \
@@ -76,9 +69,6 @@ pub enum ExportNameError {
 
 impl ExportName {
     /// Parses a name as the client sent it.
-    ///
-    /// # Errors
-    /// [`ExportNameError`] for anything else.
     pub fn parse(bytes: &[u8]) -> Result<Self, ExportNameError> {
         let text = std::str::from_utf8(bytes).map_err(|_| ExportNameError::NotUtf8)?;
         let (volume, words) = match text.split_once('@') {
@@ -207,21 +197,14 @@ pub struct Denied {
     pub needs_tls: bool,
 }
 
-/// Why an export can't be used now.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum OpenExportError {
-    /// See [`Denied`].
     #[error(transparent)]
     Denied(#[from] Denied),
-    /// No such volume.
     #[error("no volume of this name; list the exports to see which there are")]
     Unknown,
-    /// The empty name, and not exactly one volume.
     #[error("an empty export name stands for the only volume, but there are {volumes}; name one")]
-    NotTheOnlyVolume {
-        /// How many there are.
-        volumes: usize,
-    },
+    NotTheOnlyVolume { volumes: usize },
     /// No such snapshot, or it is being deleted.
     #[error("no snapshot {0}; `ballastctl snapshot list` shows which there are")]
     SnapshotUnknown(String),
@@ -279,13 +262,11 @@ pub enum OpenExportError {
         /// Human-readable list of the replicas' nodes that this node has no link to; may be empty.
         unreachable: String,
     },
-    /// The volume is being rolled back to a snapshot.
     #[error("it is being rolled back to a snapshot; try again when that is done")]
     RollingBack,
     /// The volume does not have all its replicas, or all of its backup, yet.
     #[error("it is still being copied to its replicas, or restored; try again when it is ready")]
     BeingCopied,
-    /// The volume follows another's backups, or has made its final one.
     #[error("it is a standby, or demoted; promote it, or use a clone of it")]
     Standby,
     /// This node can't serve the volume; others may.
@@ -294,10 +275,8 @@ pub enum OpenExportError {
         /// Why not, in words an administrator can act on.
         why: String,
     },
-    /// The node holds too many connections.
     #[error("node is at its limit of {limit} connections; close some or use another node")]
     TooManyConnections { limit: usize },
-    /// The node is shutting down.
     #[error("node is shutting down; use another node")]
     ShuttingDown,
 }
@@ -306,13 +285,10 @@ fn no_link(unreachable: &str) -> String {
     if unreachable.is_empty() { String::new() } else { format!(" (no link to {unreachable})") }
 }
 
-/// Why exports can't be listed now.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum ListExportsError {
-    /// See [`Denied`].
     #[error(transparent)]
     Denied(#[from] Denied),
-    /// The node is shutting down.
     #[error("node is shutting down; use another node")]
     ShuttingDown,
 }

@@ -103,7 +103,6 @@ impl Handshake {
         self.tls = Tls::Offered;
     }
 
-    /// Whether the handshake can process more input now.
     pub(crate) fn wants_input(&self) -> bool {
         !matches!(self.state, State::Listing | State::Opening(_))
     }
@@ -381,7 +380,6 @@ impl Handshake {
     }
 }
 
-/// The outcome of one handshake step.
 #[derive(Debug)]
 pub(crate) enum Step {
     /// More bytes or an answer is needed.

@@ -25,13 +25,11 @@ pub(crate) struct Negotiated {
 /// What to do for a valid request.
 #[derive(Debug)]
 pub(crate) enum Action {
-    /// Run the command.
     Submit(IoCommand, Reply),
     /// Run a write once its payload is there.
     Write(ByteRange, Reply),
     /// Nothing to run: reply at once.
     Answer(Reply),
-    /// The client is disconnecting.
     Disconnect,
 }
 

@@ -5,7 +5,6 @@
 //! docs/internals/nbd-connections.md explains why a moved request must not run, and what the
 //! detection relies on.
 
-/// Maximum number of connections in a session.
 pub const SESSION_CONNECTIONS_MAX: u16 = 16;
 
 /// One of the connections of a client's session.

@@ -45,7 +45,6 @@ pub struct Session {
 enum Phase {
     Handshake(Handshake),
     Transmission(Transmission),
-    /// The client aborted the handshake.
     Aborted,
     Failed(SessionError),
 }
@@ -86,7 +85,6 @@ pub enum Event {
     Command {
         /// Identifies the command when it is completed.
         id: CommandId,
-        /// What to do.
         command: IoCommand,
     },
 }

@@ -8,12 +8,9 @@ use bytes::BufMut;
 pub(crate) const GREETING_MAGIC: u64 = 0x4e42_444d_4147_4943;
 /// Magic of the newstyle greeting and of every option ("IHAVEOPT").
 pub(crate) const OPTION_MAGIC: u64 = 0x4948_4156_454f_5054;
-/// Magic of every answer to an option.
 pub(crate) const OPTION_REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
-/// Magic of every request.
 pub(crate) const REQUEST_MAGIC: u32 = 0x2560_9513;
 pub(crate) const SIMPLE_REPLY_MAGIC: u32 = 0x6744_6698;
-/// Magic of one chunk of a structured reply.
 pub(crate) const STRUCTURED_REPLY_MAGIC: u32 = 0x668e_33ef;
 
 /// Bytes of the client's flags, its first message.
@@ -47,7 +44,6 @@ pub(crate) mod transmission_flag {
     pub(crate) const SEND_FAST_ZERO: u16 = 1 << 11;
 }
 
-/// Options of the handshake.
 pub(crate) mod option {
     pub(crate) const EXPORT_NAME: u32 = 1;
     pub(crate) const ABORT: u32 = 2;
@@ -61,7 +57,6 @@ pub(crate) mod option {
     pub(crate) const EXTENDED_HEADERS: u32 = 11;
 }
 
-/// Types of an answer to an option.
 pub(crate) mod option_reply {
     pub(crate) const ACK: u32 = 1;
     pub(crate) const SERVER: u32 = 2;
@@ -84,7 +79,6 @@ pub(crate) mod info {
     pub(crate) const BLOCK_SIZE: u16 = 3;
 }
 
-/// Types of a request.
 pub(crate) mod command {
     pub(crate) const READ: u16 = 0;
     pub(crate) const WRITE: u16 = 1;
@@ -96,7 +90,6 @@ pub(crate) mod command {
     pub(crate) const BLOCK_STATUS: u16 = 7;
 }
 
-/// Flags of a request.
 pub(crate) mod command_flag {
     pub(crate) const FUA: u16 = 1 << 0;
     pub(crate) const NO_HOLE: u16 = 1 << 1;
@@ -105,7 +98,6 @@ pub(crate) mod command_flag {
     pub(crate) const FAST_ZERO: u16 = 1 << 4;
 }
 
-/// Types of a chunk of a structured reply.
 pub(crate) mod chunk {
     pub(crate) const NONE: u16 = 0;
     pub(crate) const OFFSET_DATA: u16 = 1;
@@ -114,7 +106,6 @@ pub(crate) mod chunk {
     pub(crate) const ERROR: u16 = (1 << 15) + 1;
 }
 
-/// Flag of the last chunk of a structured reply.
 pub(crate) const CHUNK_DONE: u16 = 1 << 0;
 
 /// Extent flags of the context `base:allocation`.
@@ -128,7 +119,6 @@ pub(crate) const ALLOCATION_CONTEXT: &str = "base:allocation";
 /// The id under which the context's extents are sent.
 pub(crate) const ALLOCATION_CONTEXT_ID: u32 = 1;
 
-/// Error numbers of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub(crate) enum Errno {
@@ -160,7 +150,6 @@ impl OptionHeader {
     }
 }
 
-/// The header of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Request {
     pub(crate) flags: u16,
@@ -193,7 +182,6 @@ impl Request {
     }
 }
 
-/// The server's greeting.
 pub(crate) fn put_greeting(out: &mut impl BufMut) {
     out.put_u64(GREETING_MAGIC);
     out.put_u64(OPTION_MAGIC);

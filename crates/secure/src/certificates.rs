@@ -86,7 +86,6 @@ impl Certificates {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Where they were read.
     pub fn folder(&self) -> Option<&Path> {
         self.folder.as_deref()
     }

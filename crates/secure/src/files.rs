@@ -25,7 +25,6 @@ const AUTHORITY_KEY: &str = "ca-key.pem";
 const LINKS: [(&str, &str); 3] =
     [("ca-cert.pem", TRUST), ("client-cert.pem", CHAIN), ("client-key.pem", KEY)];
 
-/// Why certificates can't be used or made.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum CertificateError {
     #[error("can't {action} {}: {problem}; check the folder, and that this user owns it", path.display())]

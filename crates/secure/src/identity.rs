@@ -66,7 +66,6 @@ impl FromStr for Role {
 
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum IdentityError {
-    /// It lacks the slash.
     #[error("{0:?} is no identity: write ROLE/NAME, as in host/web-1")]
     Form(String),
     #[error("{0:?} is no role: use admin, reader, controller, node, host or backup")]

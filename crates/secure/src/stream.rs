@@ -40,7 +40,6 @@ pub enum TlsError {
 }
 
 impl TlsError {
-    /// The one inside `error`, if it has one.
     pub fn within(error: &io::Error) -> Option<&Self> {
         error.get_ref()?.downcast_ref()
     }
@@ -131,9 +130,6 @@ impl<S> Secured<S> {
     }
 
     /// The same connection on what `change` makes of its socket.
-    ///
-    /// # Errors
-    /// Those of `change`.
     pub fn move_to<T>(self, change: impl FnOnce(S) -> io::Result<T>) -> io::Result<Secured<T>> {
         Ok(Secured { socket: change(self.socket)?, first: self.first, tls: self.tls })
     }

@@ -31,7 +31,6 @@ pub const INLINE_BYTES_MAX: usize = 1024;
 /// Bytes that are not an entry of a version that this build reads.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum DecodeEntryError {
-    /// Fewer bytes than the fields need.
     #[error("entry is cut short")]
     Short,
     #[error("entry has unknown kind {0}")]
@@ -44,13 +43,10 @@ pub enum DecodeEntryError {
         /// The oldest version that understands it.
         needed: u16,
     },
-    /// The entry is for a branch that no map has.
     #[error("entry is for branch {0}, but only branch {ONLY_BRANCH} is supported")]
     UnknownBranch(u32),
-    /// A field has a value that it can't have.
     #[error("entry field {0} is out of range")]
     FieldOutOfRange(&'static str),
-    /// The payload beside the header does not match it.
     #[error("entry payload does not match its checksum or length")]
     PayloadMismatch,
 }

@@ -90,16 +90,13 @@ pub struct Batch {
 pub enum DecodeBatchError {
     #[error("no batch header")]
     NotABatch,
-    /// The checksum does not hold.
     #[error("batch header is damaged (checksum)")]
     Damaged,
     /// The checksum holds, but a field can't be right.
     #[error("batch header field {0} is out of range")]
     FieldOutOfRange(&'static str),
-    /// Written by a newer version.
     #[error("batch header has version {0}, this program reads {VERSION}: upgrade this node")]
     NewerVersion(u16),
-    /// Written by a newer version.
     #[error("record has unknown kind {0}: upgrade this node")]
     UnknownKind(u8),
 }

@@ -40,7 +40,6 @@ pub enum FormatPoolError {
          and `node` in the configuration"
     )]
     HoldsPool { path: String },
-    /// The file holds other data.
     #[error("{path} is not empty; `ballastd format --overwrite-foreign` destroys what it holds")]
     HoldsForeignData { path: String },
     #[error("{} are too few for a pool; the minimum is {}", show_size(*size), show_size(*least))]

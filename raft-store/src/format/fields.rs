@@ -33,7 +33,6 @@ impl<'a> Writer<'a> {
         self.bytes(&value.to_le_bytes());
     }
 
-    /// Where the next field goes.
     pub(crate) fn at(&self) -> usize {
         self.at
     }
@@ -77,7 +76,6 @@ impl<'a> Reader<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// Where the next field starts.
     pub(crate) fn at(&self) -> usize {
         self.at
     }

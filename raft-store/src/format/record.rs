@@ -82,7 +82,6 @@ impl RecordKind {
     }
 }
 
-/// A record to append, without its payload.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordHead<'a> {
     pub kind: RecordKind,

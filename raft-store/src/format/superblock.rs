@@ -133,10 +133,8 @@ pub struct Superblock {
 pub enum DecodeSuperblockError {
     #[error("no Ballast superblock")]
     NotASuperblock,
-    /// A Ballast superblock whose checksum fails.
     #[error("superblock is damaged (checksum)")]
     Damaged,
-    /// Made by a newer version.
     #[error(
         "superblock has version {0}, this program reads {SUPERBLOCK_VERSION}: upgrade this node"
     )]

@@ -18,7 +18,6 @@ const VERSION: u16 = 1;
 const SECTOR: usize = 512;
 const _: () = assert!(BODY_AT + VOTE_SLOT_BODY_BYTES_MAX <= SECTOR);
 
-/// Number of a slot in the pool's table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SlotNumber(pub u16);
 

@@ -159,7 +159,6 @@ impl LogIndex {
         self.slots.get(self.offset(index)?)
     }
 
-    /// The entry at `index`, to change where its payload is.
     pub fn get_mut(&mut self, index: u64) -> Option<&mut Slot> {
         let offset = self.offset(index)?;
         self.slots.get_mut(offset)

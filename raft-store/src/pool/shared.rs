@@ -206,7 +206,6 @@ impl Shared {
         self.requests.add(reason, self.streams.env().now());
     }
 
-    /// Registers the start of a host read.
     pub fn note_read(&self) -> Counted<'_> {
         count(&self.counters.host_reads, 1);
         Counted::among(&self.reads)
@@ -250,7 +249,6 @@ impl Shared {
             || self.unmerged_blocks.get() > self.budget.unmerged_blocks / 2
     }
 
-    /// How few segments are free.
     pub fn pressure(&self) -> Pressure {
         self.budget.pressure(self.streams.segments().counts().free_normal)
     }

@@ -113,7 +113,6 @@ pub enum PoolFailure {
     /// again.
     #[error(transparent)]
     Failed(#[from] PoolFailed),
-    /// The replica was dropped.
     #[error("{0} was dropped")]
     ReplicaDropped(ReplicaId),
 }
@@ -136,7 +135,6 @@ pub enum CreateReplicaError {
     /// Every slot of the vote table is taken, or there are as many as fit a checkpoint's body.
     #[error("the pool has reached its limit of {0} replicas: use another pool, or a larger one")]
     TooMany(usize),
-    /// The descriptor is longer than a record holds.
     #[error("replica descriptor of {0} bytes is longer than {DESCRIPTOR_BYTES_MAX}")]
     DescriptorTooLong(usize),
     #[error(transparent)]
@@ -159,7 +157,6 @@ pub enum DropReplicaError {
     Pool(#[from] PoolFailure),
 }
 
-/// A checkpoint could not be made durable.
 #[derive(Debug, Error)]
 pub enum CheckpointError {
     #[error(transparent)]
@@ -167,7 +164,6 @@ pub enum CheckpointError {
     /// The body could not be written.
     #[error(transparent)]
     Commit(CommitCheckpointError),
-    /// A map could not be written or merged.
     #[error("map of {replica}: {problem}")]
     Map { replica: ReplicaId, problem: String },
 }
@@ -194,7 +190,6 @@ pub struct PoolStats {
     /// Bytes written for the maps' pages.
     pub map_bytes_written: u64,
     pub cleaner_bytes_moved: u64,
-    /// Segments that the cleaner emptied.
     pub cleaner_segments: u64,
     pub checkpoints: u64,
     /// Log since the recovery start, in bytes.

@@ -57,7 +57,6 @@ impl Applied {
         self.written.get()
     }
 
-    /// Counts a write.
     pub fn note_written(&self, blocks: u64) {
         self.written.set(self.written.get() + blocks);
     }

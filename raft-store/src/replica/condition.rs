@@ -29,7 +29,6 @@ pub enum Condition {
     MapLost,
     /// The log may lack entries that the replica acknowledged.
     Suspect,
-    /// The replica was removed from its pool.
     Dropped,
 }
 

@@ -42,7 +42,6 @@ pub(crate) struct ExcerptV1 {
 pub(crate) struct Excerpts(RefCell<Vec<ExcerptV1>>);
 
 impl Excerpts {
-    /// Restores what a checkpoint kept.
     pub fn recall(&self, saved: &[ExcerptV1]) {
         // A slice would keep the checkpoint's whole body in memory.
         let copy = |excerpt: &ExcerptV1| ExcerptV1 {

@@ -78,7 +78,6 @@ impl HealthState {
         matches!(*self.now.borrow(), Health::Suspect { term: DIVERGED_TERM, .. })
     }
 
-    /// Adds a suspicion.
     pub fn add(&self, vote_lost: bool, term: u64, end: Option<LogId>) {
         self.now.replace_with(|health| worse(health, &Health::Suspect { vote_lost, term, end }));
     }

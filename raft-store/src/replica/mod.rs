@@ -114,7 +114,6 @@ impl Replica {
         self.inner.shared.cluster_level.get()
     }
 
-    /// The replica's most serious problem.
     pub fn condition(&self) -> Condition {
         self.inner.condition()
     }
@@ -240,7 +239,6 @@ impl Replica {
         self.inner.map().recount().await;
     }
 
-    /// Whether [`Self::recount`] has something to do.
     pub fn needs_recount(&self) -> bool {
         self.inner.alive().is_ok() && !self.inner.map().is_counted()
     }

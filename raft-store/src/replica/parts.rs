@@ -119,7 +119,6 @@ pub(crate) struct Inherited {
 }
 
 impl Inherited {
-    /// Restores what a checkpoint kept.
     pub fn recall(&self, hidden: Hidden, flattened: Option<Sequence>) {
         self.hidden.replace(Rc::new(hidden));
         self.flattened.set(flattened);
@@ -215,7 +214,6 @@ impl SnapshotNames {
         self.held.borrow().clone()
     }
 
-    /// Restores what a checkpoint kept.
     pub fn recall(&self, names: Snapshots, held: Snapshots) {
         self.names.replace(Rc::new(names));
         self.held.replace(Rc::new(held));
@@ -269,7 +267,6 @@ pub(crate) struct IncomingResync {
 }
 
 impl IncomingResync {
-    /// Restores what a checkpoint kept.
     pub fn recall(&self, begun: u64, in_place_upto: Option<Sequence>) {
         self.begun.set(begun);
         self.in_place_upto.set(in_place_upto);

@@ -118,7 +118,6 @@ pub(crate) struct DescriptorV1 {
     pub base: Option<BaseV1>,
 }
 
-/// A clone's base.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct BaseV1 {
     #[prost(bytes = "vec", tag = "1")]

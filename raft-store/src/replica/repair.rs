@@ -51,7 +51,6 @@ impl ReplicaInner {
         Err(ReadError::Damaged { replica: self.descriptor.replica, blocks: vec![wanted] })
     }
 
-    /// Replaces a damaged block's bytes with `payload`.
     pub async fn repair(&self, damaged: DamagedBlock, payload: Payload) -> Result<(), RepairError> {
         if payload.len() != BLOCK_SIZE || crc32(&payload) != damaged.crc {
             return Err(RepairError::WrongBytes { block: damaged.block });

@@ -29,10 +29,8 @@ pub enum Goal {
     },
 }
 
-/// What blocks need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// They must be written.
     Write,
     /// They were written since the snapshot, with the same checksums, as an earlier rollback leaves
     /// them. Only their bytes can tell whether they must be written.
@@ -71,9 +69,6 @@ impl Goal {
     }
 
     /// The work that is left in `window`.
-    ///
-    /// # Errors
-    /// As [`Replica::read_snapshot`].
     pub async fn pieces(
         self,
         replica: &Replica,

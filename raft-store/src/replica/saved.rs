@@ -208,7 +208,6 @@ impl ReplicaV1 {
     }
 }
 
-/// A suspect's state.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct SuspectV1 {
     #[prost(bool, tag = "1")]
@@ -278,7 +277,6 @@ pub(crate) struct Packed {
 }
 
 impl Packed {
-    /// Which entry it is.
     pub fn id(&self) -> Result<LogId, DecodeEntryError> {
         entry::id_of(&self.header)
     }
@@ -300,7 +298,6 @@ impl Packed {
     }
 }
 
-/// Splits packed entries.
 pub(crate) fn unpack(mut packed: Bytes) -> Result<Vec<Packed>, DecodeSavedError> {
     let mut slots = Vec::new();
     while packed.has_remaining() {

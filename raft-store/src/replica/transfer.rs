@@ -53,7 +53,6 @@ impl Pin {
         self.applied
     }
 
-    /// The sequence of the pin.
     pub fn sequence(&self) -> Sequence {
         self.sequence
     }

@@ -20,7 +20,6 @@ impl Trims {
         self.since_cut.note(sequence, start, end);
     }
 
-    /// Records that a snapshot was cut.
     pub fn cut(&mut self) {
         if !self.since_cut.0.is_empty() {
             self.before_cuts.push(std::mem::take(&mut self.since_cut));

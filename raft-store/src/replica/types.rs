@@ -124,10 +124,8 @@ pub enum ReadError {
 
 #[derive(Clone, Debug, Error)]
 pub enum RepairError {
-    /// The bytes given are not what was written.
     #[error("bytes given to repair block {block} do not have its checksum")]
     WrongBytes { block: u64 },
-    /// The bytes given are not those of the entry.
     #[error("bytes given to repair log entry {index} do not have its checksums")]
     WrongEntry { index: u64 },
     #[error(transparent)]
@@ -138,7 +136,6 @@ pub enum RepairError {
 
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum ClearSuspectError {
-    /// Its vote may be lost.
     #[error("the vote of {0} may be lost: replace it by a replica with a new id")]
     VoteLost(ReplicaId),
     /// The leader's term is not newer than what the replica knew when it was opened.
@@ -148,10 +145,8 @@ pub enum ClearSuspectError {
         /// The highest term that the replica knew.
         known: u64,
     },
-    /// The leader has committed nothing of its own term yet.
     #[error("the leader has committed {commit}, but no entry of its own term {term} yet")]
     OldCommit { term: u64, commit: LogId },
-    /// The replica's durable log does not reach the leader's last committed entry yet.
     #[error("the durable log reaches {durable:?}, not yet the leader's commit {commit}")]
     Behind {
         /// The last durable entry.
@@ -256,18 +251,15 @@ pub enum ResyncError {
     /// A map page of the staged changes can't be read.
     #[error("data that {0} received in a resync is damaged on its disk")]
     Damaged(ReplicaId),
-    /// A change is newer than the announced source state.
     #[error(
         "resync record at block {block} has {sequence}, which is newer than the announced {upto}"
     )]
     TooLate {
         block: u64,
-        /// The change's sequence.
         sequence: Sequence,
         /// The source state's sequence.
         upto: Sequence,
     },
-    /// The new state would be older than what is applied.
     #[error("install at index {install} is older than the applied index {applied}")]
     Backwards { install: u64, applied: u64 },
     /// The changes could not be made durable.

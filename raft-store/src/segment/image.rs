@@ -12,7 +12,6 @@ const VERSION: u32 = 1;
 /// Bytes that are not a table of segments of this pool.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum DecodeTableError {
-    /// Written by a newer version.
     #[error("segment table has version {0}, this program reads {VERSION}: upgrade this node")]
     NewerVersion(u32),
     /// Cut short, or a field can't be right.

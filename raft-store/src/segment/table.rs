@@ -468,7 +468,6 @@ impl SegmentTable {
         frozen.unite_meta(self.freeze());
     }
 
-    /// The table as it is now.
     fn freeze(&self) -> FrozenTable {
         let inner = self.inner.borrow();
         let live: u64 = inner.segments.iter().map(|segment| u64::from(segment.live_blocks)).sum();

@@ -37,10 +37,8 @@ pub struct FrozenSegments {
 /// A checkpoint was not made. The one before it stays valid.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum CommitCheckpointError {
-    /// The body needs more segments than the checkpoint's reserve has.
     #[error("no {needed} free segments for the body of a checkpoint: give the node more space")]
     OutOfSpace { needed: usize },
-    /// The body is longer than a superblock can point to.
     #[error("body of {bytes} bytes is too long for a checkpoint of this pool")]
     TooLong {
         /// Its length in bytes.

@@ -73,16 +73,9 @@ pub enum OpenStoreError {
     #[error(
         "both superblocks are damaged ({first}; {second}): abandon this pool with `ballastctl pool replace`; its replicas are rebuilt from the other nodes"
     )]
-    SuperblocksDamaged {
-        /// What is wrong with the first.
-        first: DecodeSuperblockError,
-        /// What is wrong with the second.
-        second: DecodeSuperblockError,
-    },
-    /// Made by a newer version.
+    SuperblocksDamaged { first: DecodeSuperblockError, second: DecodeSuperblockError },
     #[error("pool needs a newer program ({0}): upgrade this node")]
     NewerProgram(String),
-    /// The two superblocks are of different pools.
     #[error(
         "the superblocks belong to two pools, {0} and {1}: find the cause before you change the disk"
     )]
@@ -114,12 +107,10 @@ pub enum OpenStoreError {
     /// The checkpoint's table of segments is not one of this pool.
     #[error(transparent)]
     Table(#[from] DecodeTableError),
-    /// The hot stream continues in a segment that the checkpoint needs.
     #[error(
         "{segment} is claimed by the hot stream and by the checkpoint: report this as a bug, and leave the pool unchanged"
     )]
     SegmentInUse { segment: SegmentNumber },
-    /// Recovery can't interpret the hot stream.
     #[error("hot stream: {0}")]
     Stream(#[from] ScanError),
 }

@@ -78,7 +78,6 @@ pub struct Replayed {
     pub body: Bytes,
     /// Where the payload lies, if there is one.
     pub payload: Option<StoredPayload>,
-    /// Whether the payload is whole.
     pub payload_state: PayloadState,
     /// The header block of its batch.
     pub header: Place,

@@ -33,7 +33,6 @@ use crate::format::superblock::StreamStart;
 use crate::format::{PoolGeometry, SegmentNumber, pool_tag};
 use crate::limits::BATCH_WRITE_BYTES_MAX;
 
-/// Why recovery can't interpret the stream.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum ScanError {
     /// Written by a newer version.
@@ -57,14 +56,7 @@ pub enum ScanError {
     },
     /// A later segment claims batches that an earlier one holds.
     #[error("{segment} starts at batch {first}, but the stream was followed up to batch {reached}")]
-    Contradiction {
-        /// The later segment.
-        segment: SegmentNumber,
-        /// The first batch that it claims.
-        first: u64,
-        /// The next batch that was expected.
-        reached: u64,
-    },
+    Contradiction { segment: SegmentNumber, first: u64, reached: u64 },
 }
 
 /// Up to this many unreadable blocks are always accepted as the result of a torn write.
@@ -146,7 +138,6 @@ pub(crate) struct Scanner<'a, F: File> {
     pool: PoolId,
     geometry: PoolGeometry,
     scan: Scan,
-    /// The next batch expected.
     expected: u64,
     /// Checksum of the previous batch header, if that was read.
     previous_crc: Option<u32>,

@@ -1,5 +1,3 @@
-//! Checks of the clock and of randomness.
-
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -7,7 +5,6 @@ use std::time::Duration;
 use super::together;
 use crate::Env;
 
-/// Every check of the clock and of randomness.
 pub async fn all(env: &Env) {
     monotonic(env).await;
     sleep_order(env).await;

@@ -1,5 +1,3 @@
-//! Checks of files.
-
 use std::io::ErrorKind;
 use std::path::Path;
 use std::rc::Rc;

@@ -1,5 +1,3 @@
-//! Checks of connections.
-
 use std::io::{ErrorKind, IoSlice};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

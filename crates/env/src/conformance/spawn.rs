@@ -1,5 +1,3 @@
-//! Checks of tasks.
-
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;

@@ -56,7 +56,6 @@ impl Detached {
     }
 }
 
-/// Polls the stream of either kind.
 macro_rules! poll {
     ($self:ident.$method:ident($($argument:ident),*)) => {
         match &mut $self.get_mut().0 {

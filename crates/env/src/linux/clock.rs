@@ -1,5 +1,3 @@
-//! Real time.
-
 use std::future::Future;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,5 +1,3 @@
-//! Random numbers of the kernel.
-
 use super::LinuxEnv;
 use crate::entropy::Entropy;
 

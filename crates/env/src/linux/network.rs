@@ -217,7 +217,6 @@ impl AsyncWrite for LinuxStream {
 #[derive(Debug)]
 pub enum LinuxListener {
     Tcp(TcpListener),
-    /// A Unix socket and its path.
     Unix(UnixListener, PathBuf),
 }
 

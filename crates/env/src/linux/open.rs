@@ -38,10 +38,8 @@ pub enum OpenError {
     /// Its file system has no O_DIRECT, or only in larger units than a block.
     #[error("{0}: no direct I/O in blocks of 4096 bytes here; use ext4, XFS or a block device")]
     NoDirectIo(PathBuf),
-    /// Neither a regular file nor a block device.
     #[error("{0}: neither a regular file nor a block device")]
     WrongType(PathBuf),
-    /// The space of a new file can't be allocated.
     #[error(
         "{path}: {} can't be allocated ({source}); give a smaller size or free space",
         show_size(*size)
@@ -89,7 +87,6 @@ enum Descriptor {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Regular,
-    /// A block device.
     Device,
 }
 

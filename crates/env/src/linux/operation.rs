@@ -27,7 +27,6 @@ pub(super) struct Operation {
 }
 
 pub(super) enum Work {
-    /// Fill the buffer.
     Read(AlignedBuf),
     /// Write the parts back to back, durably.
     Write {

@@ -1,5 +1,3 @@
-//! Tasks of the shard's thread.
-
 use super::LinuxEnv;
 use crate::spawn::{AnyFuture, Spawn, Task};
 

@@ -49,7 +49,6 @@ pub enum Event {
     Started {
         /// Its number, from 0 over all files.
         write: usize,
-        /// The file's number.
         file: usize,
         /// Where, in bytes.
         offset: u64,
@@ -65,7 +64,6 @@ pub enum Event {
     },
     /// A range was discarded; from now on it may read as zeroes.
     Discarded {
-        /// The file's number.
         file: usize,
         /// Where, in bytes.
         offset: u64,

@@ -27,7 +27,6 @@ const KEY_FILES_MAX: usize = 512;
 
 type KeyBytes = Zeroizing<[u8; WRAPPING_KEY_BYTES]>;
 
-/// Why a file or a folder gives no key, or takes none.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum KeyFileError {
     #[error("can't {action} {path:?}: {problem}")]
@@ -117,9 +116,6 @@ impl KeyFile {
     }
 
     /// Its key, if `text` is what it holds. `decrypt` has Vault turn a ciphertext into base64.
-    ///
-    /// # Errors
-    /// [`KeyFileError`], with the reason that `decrypt` gave.
     pub fn key(
         &self,
         text: &KeyText,
