@@ -206,7 +206,9 @@ impl Exchange {
         Some(Claim {
             signed: self.challenge.signed_by(Side::Host, self.transaction, &self.names),
             response: *reply[HEADER_BYTES..].first_chunk()?,
-            to_sign: theirs.map(|it| it.signed_by(Side::Controller, self.transaction, &self.names)),
+            to_sign: theirs.map(|challenge| {
+                challenge.signed_by(Side::Controller, self.transaction, &self.names)
+            }),
         })
     }
 
@@ -268,7 +270,7 @@ fn is_offered(negotiate: &[u8]) -> bool {
     let (wants_tls, count) = (negotiate[6] != 0, usize::from(negotiate[7]));
     let fits = |descriptor: &[u8; DESCRIPTOR_BYTES]| {
         let has = |at: usize, count: u8, id: u8| {
-            descriptor[at..at + 30].iter().take(count.into()).any(|&it| it == id)
+            descriptor[at..at + 30].iter().take(count.into()).any(|&offered| offered == id)
         };
         descriptor[0] == DH_HMAC_CHAP
             && has(4, descriptor[2], SHA_256)

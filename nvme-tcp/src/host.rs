@@ -89,7 +89,7 @@ impl Request {
 
     /// Responds to the node's challenge, perhaps with one of the host's `own`.
     pub fn reply(transaction: u16, response: [u8; HASH_BYTES], own: Option<Challenge>) -> Self {
-        let (value, sequence) = own.map_or(([0; HASH_BYTES], 0), |it| (it.value, it.sequence));
+        let (value, sequence) = own.map_or(([0; HASH_BYTES], 0), |own| (own.value, own.sequence));
         let start = header(message::REPLY, transaction, own.is_some().into(), sequence);
         Self::authenticate([&start[..], &response, &value].concat())
     }
@@ -202,7 +202,7 @@ impl Completion {
     pub fn ana_state(&self) -> Option<AnaState> {
         let state = *self.data.get(log_page::ANA_STATE_AT)?;
         let all = [AnaState::Optimized, AnaState::NonOptimized, AnaState::Inaccessible];
-        all.into_iter().find(|&it| it as u8 == state)
+        all.into_iter().find(|&known| known as u8 == state)
     }
 
     /// The size in bytes in a namespace's page.

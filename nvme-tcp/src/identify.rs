@@ -53,7 +53,7 @@ pub struct Identity {
 
 pub(crate) fn controller(identity: &Identity) -> Vec<u8> {
     let mut page = vec![0; PAGE_BYTES];
-    let serial = identity.subsystem.map(|it| it.volume.0.simple().to_string());
+    let serial = identity.subsystem.map(|subsystem| subsystem.volume.0.simple().to_string());
     set_text(&mut page, 4, 20, serial.as_deref().unwrap_or("discovery")); // SN
     set_text(&mut page, 24, 40, MODEL); // MN
     set_text(&mut page, 64, 8, REVISION); // FR

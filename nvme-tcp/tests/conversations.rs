@@ -100,7 +100,9 @@ fn data_arrives_whole_however_it_is_framed_and_cut() {
             pair.host.submit(Request::write(10 * index as u64, pattern(index, blocks)));
         }
         let done = pair.settle().unwrap();
-        assert!(done.len() == sizes.len() && done.iter().all(|it| it.status == Status::SUCCESS));
+        assert!(
+            done.len() == sizes.len() && done.iter().all(|done| done.status == Status::SUCCESS)
+        );
         for (index, blocks) in sizes.into_iter().enumerate() {
             let read = pair.run(Request::read(10 * index as u64, blocks as u32 + 1)).data;
             assert!(
@@ -321,7 +323,9 @@ fn any_wrong_step_of_an_authentication_fails_all_that_follows_but_not_for_good()
         wrong.push(right[(at + 1) % right.len()].clone());
         for request in wrong {
             let mut pair = challenged(Some(CONTROLLER), usize::MAX);
-            right[..at].iter().for_each(|it| assert_eq!(pair.run(it.clone()).status.0, 0));
+            right[..at]
+                .iter()
+                .for_each(|request| assert_eq!(pair.run(request.clone()).status.0, 0));
             for request in [request].iter().chain(&right).chain([&Request::read(0, 1)]) {
                 let status = pair.run(request.clone()).status;
                 assert!(status != Status::SUCCESS && !status.is_final(), "{at}: {status:?}");

@@ -118,7 +118,8 @@ fn a_short_trim_leaves_tombstones_only_where_the_base_has_data() {
         assert!(!clone.replica().trim_hides_base(BlockRange::new(256, 1 << 15)));
         clone.take(&[trim(0, 4, 252), trim(1, 260, 252), trim(2, 512, (1 << 16) - 512)]).await;
         let page = clone.replica().diff(&clone.replica().pin(), Sequence(0), 0, 1 << 30).await;
-        let holes: Vec<_> = page.unwrap().records.iter().map(|it| (it.start, it.count)).collect();
+        let holes: Vec<_> =
+            page.unwrap().records.iter().map(|record| (record.start, record.count)).collect();
         assert_eq!(holes, [(4, 252)]);
     });
 }
@@ -136,7 +137,7 @@ fn a_saved_base_is_there_after_a_crash_and_stays_as_long_as_its_clone() {
         let clone = beside(&node, 2);
         assert_eq!(clone.replica().condition(), Condition::Whole, "before any entry is applied");
         let salvaged = clone.replica().salvage(BlockRange::new(0, 8)).await;
-        assert_matches!(&salvaged[0].content, Some(ReadContent::Data(it)) if *it == blocks(8, 1));
+        assert_matches!(&salvaged[0].content, Some(ReadContent::Data(data)) if *data == blocks(8, 1));
 
         let refused = node.pool.drop_replica(ReplicaId(1)).await;
         assert_matches!(refused, Err(DropReplicaError::IsBase { .. }));

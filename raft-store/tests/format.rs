@@ -169,7 +169,7 @@ fn the_level_of_a_pool_only_rises() {
         assert!(old.disk.borrow().writes.is_empty());
         let streams = reopen(&old, &path()).await.unwrap().streams;
         let levels =
-            || [0, 16].map(|it| Superblock::decode(&old.image(&path()).block(it)).unwrap());
+            || [0, 16].map(|block| Superblock::decode(&old.image(&path()).block(block)).unwrap());
         for copy in levels() {
             assert_eq!(copy.level, Level::OLDEST, "opening raises an old pool");
             assert_ne!(copy.features.incompat & INCOMPAT_LEVEL, 0);
@@ -177,7 +177,7 @@ fn the_level_of_a_pool_only_rises() {
         let newer = Level(Level::NEWEST.0 + 1);
         for to in [newer, Level::FIRST] {
             streams.raise_level(to).await.unwrap();
-            assert_eq!(levels().map(|it| it.level), [newer; 2]);
+            assert_eq!(levels().map(|superblock| superblock.level), [newer; 2]);
         }
         let image = old.image(&path());
         let refused = reopen(&env_of(&image), &path()).await.err().unwrap();

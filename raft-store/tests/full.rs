@@ -58,7 +58,8 @@ fn a_log_that_waits_for_space_holds_up_no_reader() {
         let large = Work::of_blocks(256);
         drop(reader.turns().to_read(large));
         // Nothing is applied or purged, so the log fills the pool.
-        let entries = (0..PoolGeometry::BYTES_MIN >> 18).map(|it| write(it, 0, blocks(64, it)));
+        let entries =
+            (0..PoolGeometry::BYTES_MIN >> 18).map(|index| write(index, 0, blocks(64, index)));
         let behind = [(); 8].map(|()| machine.replica.turns().to_write(large));
         let (turn, own) = (reader.turns().to_read(large), machine.replica.turns().to_read(large));
         assert!(turn.was_queued() && own.was_queued());
@@ -282,7 +283,8 @@ fn a_full_pool_takes_overwrites_for_ever() {
                 (index, written) = (index + 1, written + u64::from(count));
             }
             assert!(pool.space_report().full, "{:?}", pool.space());
-            for (at, newest) in newest.iter().enumerate().filter_map(|(at, it)| Some((at, (*it)?)))
+            for (at, newest) in
+                newest.iter().enumerate().filter_map(|(at, newest)| Some((at, (*newest)?)))
             {
                 let found = read(&machine.replica, at as u64, 1).await.unwrap();
                 let (index, block) = newest;

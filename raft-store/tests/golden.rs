@@ -219,8 +219,10 @@ fn joined_writes_bytes() {
         crate::store::entry(9, crate::store::joined(&[(5, 70, 2), (4, 3, 1)], payload.clone()));
     let mut header = Vec::new();
     assert_eq!(entry::encode(&joined, &mut header), Some(WriteData::Memory(payload.clone())));
-    let long = |numbers: &[u64]| Vec::from_iter(numbers.iter().flat_map(|it| it.to_le_bytes()));
-    let short = |numbers: &[u32]| Vec::from_iter(numbers.iter().flat_map(|it| it.to_le_bytes()));
+    let long =
+        |numbers: &[u64]| Vec::from_iter(numbers.iter().flat_map(|number| number.to_le_bytes()));
+    let short =
+        |numbers: &[u32]| Vec::from_iter(numbers.iter().flat_map(|number| number.to_le_bytes()));
     let expected = [
         vec![5, 0, 2, 0],
         long(&[1, 9]),

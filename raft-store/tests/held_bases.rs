@@ -101,7 +101,7 @@ fn a_deleted_base_stays_until_its_clone_is_flattened_however_the_source_catches_
             let pin = node.replica().pin();
             let offered = node.replica().diff(&pin, Sequence(0), 0, 1 << 20).await.unwrap();
             assert!(pin.snapshots().is_empty() && node.replica().snapshots().is_empty());
-            assert!(offered.records.iter().all(|it| it.sequence == Sequence(2)), "{way:?}");
+            assert!(offered.records.iter().all(|record| record.sequence == Sequence(2)), "{way:?}");
             drop(pin);
 
             flatten(&node, 2, 0).await;
@@ -124,7 +124,7 @@ fn a_held_base_keeps_its_own_base_until_the_last_clone_goes() {
         assert_eq!(live(&node).await, 24);
         assert_eq!(of_clone(&node, 3).await.unwrap(), stamped(1));
         let held = HeldBase::all_in(node.replica()).remove(0);
-        assert!(held.clones.iter().map(|it| it.id().0).eq([2, 3]));
+        assert!(held.clones.iter().map(|clone| clone.id().0).eq([2, 3]));
         node.pool.drop_replica(ReplicaId(3)).await.unwrap();
         assert_eq!(live(&node).await, 16);
     });

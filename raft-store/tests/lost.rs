@@ -253,7 +253,9 @@ async fn without_map() -> Image {
 fn first_header_with_payload(image: &Image) -> u64 {
     let has_payload = |at: &u64| {
         let batch = Batch::decode(&image.block(*at).into());
-        batch.is_ok_and(|it| it.fields.stream == StreamId::Hot && it.fields.payload_blocks > 0)
+        batch.is_ok_and(|batch| {
+            batch.fields.stream == StreamId::Hot && batch.fields.payload_blocks > 0
+        })
     };
     image.written_blocks().find(has_payload).unwrap()
 }

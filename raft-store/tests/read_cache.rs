@@ -55,7 +55,7 @@ impl Store {
     fn counts(&self) -> [u64; 3] {
         let stats = self.pool.stats();
         [stats.read_memory_bytes, stats.read_disk_bytes, stats.read_ahead_bytes]
-            .map(|it| it / PIECE)
+            .map(|bytes| bytes / PIECE)
     }
 }
 

@@ -169,6 +169,6 @@ fn scattered_blocks_are_read_many_at_a_time() {
         assert!(took < Duration::from_millis(20), "{took:?}, at a millisecond for each read");
         env.disk.borrow_mut().images.get_mut(&path()).unwrap().rot(place, 77);
         let damaged = scrub(&machine, PATIENCE).await.damaged;
-        assert_eq!(Vec::from_iter(damaged.iter().map(|it| it.block)), [40]);
+        assert_eq!(Vec::from_iter(damaged.iter().map(|damaged| damaged.block)), [40]);
     });
 }

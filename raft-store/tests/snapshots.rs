@@ -111,7 +111,7 @@ impl Pair {
         let mut pages = Vec::new();
         for at in image.written_blocks().collect::<Vec<_>>() {
             let batch = Batch::decode(&image.block(at).into()).ok();
-            if let Some(batch) = batch.filter(|it| it.fields.stream == StreamId::Meta) {
+            if let Some(batch) = batch.filter(|batch| batch.fields.stream == StreamId::Meta) {
                 pages.extend((1..=u64::from(batch.fields.payload_blocks)).map(|nth| at + nth));
             }
         }
@@ -147,9 +147,9 @@ impl Pair {
         all.sort_unstable();
         let olders = all.iter().copied().map(Some);
         for (older, &(_, snapshot)) in [None].into_iter().chain(olders).zip(&all) {
-            let (right, since) = (&self.expected.ever[&snapshot], older.map(|it| it.0));
+            let (right, since) = (&self.expected.ever[&snapshot], older.map(|older| older.0));
             let mut built =
-                older.map_or(vec![0; right.len()], |it| self.expected.ever[&it.1].clone());
+                older.map_or(vec![0; right.len()], |older| self.expected.ever[&older.1].clone());
             let mut block = 0;
             while block < BLOCKS {
                 let page = match (Changed { snapshot, since }).page(replica, block..BLOCKS).await {
@@ -157,7 +157,7 @@ impl Pair {
                     page => page.unwrap(),
                 };
                 for run in page.runs {
-                    for at in run.blocks.map(|it| it as usize) {
+                    for at in run.blocks.map(|block| block as usize) {
                         built[at] = if run.is_data { right[at] } else { 0 };
                     }
                 }
@@ -349,7 +349,8 @@ fn a_block_that_no_replica_can_read_travels_as_damaged() {
         let (leader, follower) = (Node::on(image).await, node().await);
 
         let scrubbed = leader.replica().scrub(0, u64::MAX, Duration::ZERO).await.unwrap();
-        let found: Vec<_> = scrubbed.damaged.iter().map(|it| (it.block, it.sequence.0)).collect();
+        let found: Vec<_> =
+            scrubbed.damaged.iter().map(|damaged| (damaged.block, damaged.sequence.0)).collect();
         assert_eq!(found, [(11, 1)], "a scrub reads what only a snapshot shows");
 
         let (pin, since, bytes) = (leader.replica().pin(), Sequence(0), 1 << 20);

@@ -40,10 +40,12 @@ fn a_checkpoint_waits_for_a_change_whose_caller_has_gone() {
             let (disk, mut in_flight) = (env.disk.borrow(), None);
             for event in &disk.events {
                 match *event {
-                    Event::Issued(it) if SUPERBLOCK_OFFSETS.contains(&disk.writes[it].offset) => {
-                        assert_eq!(in_flight.replace(it), None, "{kind}: two writes at once");
+                    Event::Issued(write)
+                        if SUPERBLOCK_OFFSETS.contains(&disk.writes[write].offset) =>
+                    {
+                        assert_eq!(in_flight.replace(write), None, "{kind}: two writes at once");
                     }
-                    Event::Completed(it) if in_flight == Some(it) => in_flight = None,
+                    Event::Completed(write) if in_flight == Some(write) => in_flight = None,
                     _ => {}
                 }
             }

@@ -95,7 +95,7 @@ impl Attribute {
 
     /// The reverse of [`Self::name`].
     pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|it| it.name() == name)
+        Self::ALL.into_iter().find(|attribute| attribute.name() == name)
     }
 
     fn range(self) -> RangeInclusive<u64> {
@@ -153,7 +153,7 @@ impl Attribute {
             Self::KeepDeleted => parse_time(text),
             _ => text.parse().ok(),
         };
-        match value.filter(|it| self.range().contains(it)) {
+        match value.filter(|value| self.range().contains(value)) {
             None => Err(AttributeError::Invalid(self, shortened(given))),
             value if value == self.default() => Ok(None),
             value => Ok(value),
@@ -196,15 +196,19 @@ fn shortened(text: &str) -> String {
 /// Reads attributes by their names. The error is that of the first wrong one.
 pub fn parse_all(given: &BTreeMap<String, String>) -> Result<AttributeChanges, AttributeError> {
     let one = |(name, value): (&String, &String)| {
-        let it = Attribute::named(name).ok_or_else(|| AttributeError::Unknown(shortened(name)))?;
-        Ok((it, it.parse(value)?))
+        let attribute =
+            Attribute::named(name).ok_or_else(|| AttributeError::Unknown(shortened(name)))?;
+        Ok((attribute, attribute.parse(value)?))
     };
     given.iter().map(one).collect()
 }
 
 /// The reverse of [`parse_all`].
 pub fn to_text(changes: &AttributeChanges) -> BTreeMap<String, String> {
-    changes.iter().map(|(it, &value)| (it.name().to_owned(), it.text(value))).collect()
+    changes
+        .iter()
+        .map(|(attribute, &value)| (attribute.name().to_owned(), attribute.text(value)))
+        .collect()
 }
 
 /// The value of `disks` that asks for no class.
@@ -242,14 +246,14 @@ pub struct Rate {
 
 impl Attributes {
     pub fn with(mut self, changes: &AttributeChanges) -> Self {
-        self.0.retain(|it, _| !changes.contains_key(it));
-        self.0.extend(changes.iter().filter_map(|(&it, &value)| Some((it, value?))));
+        self.0.retain(|attribute, _| !changes.contains_key(attribute));
+        self.0.extend(changes.iter().filter_map(|(&attribute, &value)| Some((attribute, value?))));
         self
     }
 
     /// The changes that lead from the defaults to these.
     pub fn changes(&self) -> AttributeChanges {
-        self.0.iter().map(|(&it, &value)| (it, Some(value))).collect()
+        self.0.iter().map(|(&attribute, &value)| (attribute, Some(value))).collect()
     }
 
     /// `None` if it has its default.
@@ -264,8 +268,14 @@ impl Attributes {
 
     /// The first attribute that is not as `asked`, in words.
     pub fn difference(&self, asked: &AttributeChanges) -> Option<String> {
-        let (&it, &asked) = asked.iter().find(|&(&it, &value)| self.get(it) != value)?;
-        Some(format!("its {} is {}, not {}", it.name(), it.text(self.get(it)), it.text(asked)))
+        let (&attribute, &asked) =
+            asked.iter().find(|&(&attribute, &value)| self.get(attribute) != value)?;
+        Some(format!(
+            "its {} is {}, not {}",
+            attribute.name(),
+            attribute.text(self.get(attribute)),
+            attribute.text(asked)
+        ))
     }
 
     /// The limits of a volume of that size, if it has any.
@@ -335,7 +345,7 @@ mod tests {
     fn the_lower_of_a_pair_holds_but_never_less_than_the_floor() {
         let attributes = Attributes::from(&[(Iops, Some(3000)), (IopsPerGib, Some(3))].into());
         let iops = |gib: u64| attributes.limits(gib << 30).unwrap().iops.unwrap();
-        let found = [1, 100, 2000].map(iops).map(|it| (it.per_second, it.is_raised));
+        let found = [1, 100, 2000].map(iops).map(|rate| (rate.per_second, rate.is_raised));
         assert_eq!(found, [(100, true), (300, false), (3000, false)]);
         assert_eq!(Attributes::from(&[(Burst, Some(2))].into()).limits(1 << 30), None);
     }

@@ -262,7 +262,8 @@ impl BufferPool {
 
     /// A buffer of `len` bytes with undefined (but initialised) contents.
     pub fn get(&self, len: usize) -> AlignedBuf {
-        let memory = self.shelves.lock().iter_mut().find(|it| it.size >= len).map(Shelf::take);
+        let memory =
+            self.shelves.lock().iter_mut().find(|shelf| shelf.size >= len).map(Shelf::take);
         match memory {
             Some(_) => AlignedBuf { memory, len, home: Some(self.shelves.clone()) },
             None => AlignedBuf::zeroed(len),

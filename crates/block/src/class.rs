@@ -34,7 +34,7 @@ impl FromStr for DiskClass {
 
     fn from_str(word: &str) -> Result<Self, DiskClassUnknown> {
         let mut all = [Self::Nvme, Self::Ssd, Self::Hdd].into_iter();
-        let found = all.find(|it| it.name().eq_ignore_ascii_case(word));
+        let found = all.find(|class| class.name().eq_ignore_ascii_case(word));
         found.ok_or_else(|| DiskClassUnknown(word.chars().take(64).collect()))
     }
 }

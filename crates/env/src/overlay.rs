@@ -105,7 +105,7 @@ impl<F: File> File for OverlaidFile<F> {
             let blocks = parts.iter().flat_map(|part: &Payload| part.as_chunks::<BLOCK_SIZE>().0);
             written
                 .borrow_mut()
-                .extend((offset / BLOCK_SIZE_U64..).zip(blocks.map(|it| it[..].into())));
+                .extend((offset / BLOCK_SIZE_U64..).zip(blocks.map(|block| block[..].into())));
             Ok(())
         }
     }

@@ -101,7 +101,7 @@ mod tests {
             let changed = &mut model[blocks.start as usize..blocks.end as usize];
             if below(2) == 0 {
                 runs.add(blocks, value, u64::max);
-                changed.iter_mut().for_each(|it| *it = Some(value).max(*it));
+                changed.iter_mut().for_each(|known| *known = Some(value).max(*known));
             } else {
                 runs.remove(blocks);
                 changed.fill(None);

@@ -28,7 +28,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         snapshots: impl IntoIterator<Item = Sequence>,
     ) -> PinId {
         let older = snapshots.into_iter().filter(|snapshot| *snapshot < sequence);
-        let mut sequences: Vec<u64> = older.chain([sequence]).map(|it| it.0).collect();
+        let mut sequences: Vec<u64> = older.chain([sequence]).map(|sequence| sequence.0).collect();
         sequences.sort_unstable();
         sequences.dedup();
         let state = &mut *self.state.borrow_mut();
@@ -127,8 +127,9 @@ impl State {
         let window = Window { range, first, last: u8::MAX };
         let mut best = vec![Best::NONE; 256 - usize::from(first)];
         self.look(at, BlockRange::new(window.block(first), best.len() as u32), loaded, &mut best)?;
-        let newer =
-            (first..=u8::MAX).zip(best).filter(|(_, it)| it.place != 0 && it.sequence > since);
+        let newer = (first..=u8::MAX)
+            .zip(best)
+            .filter(|(_, best)| best.place != 0 && best.sequence > since);
         let versions = newer.map(|(block, Best { sequence, place, crc })| Version {
             sequence,
             place,
@@ -137,7 +138,7 @@ impl State {
         });
         let mut versions: Vec<Version> = versions.collect();
         let mut next = window.block(u8::MAX) + 1;
-        let mut data = versions.iter().enumerate().filter(|(_, it)| !it.is_tombstone());
+        let mut data = versions.iter().enumerate().filter(|(_, version)| !version.is_tombstone());
         if let Some((nth, left_out)) = data.nth(most) {
             next = window.block(left_out.block);
             versions.truncate(nth);
@@ -161,13 +162,13 @@ impl State {
         let all = self.versions_in(window, since, loaded)?;
         let is_wanted = |&(nth, version): &(usize, &Version)| {
             let next = all.get(nth + 1).filter(|next| next.block == version.block);
-            let holder = held.get(held.partition_point(|&it| it < version.sequence));
+            let holder = held.get(held.partition_point(|&held| held < version.sequence));
             let is_given = window.block(version.block) == at.block
                 && Some(Sequence(version.sequence)) <= at.partly;
-            !is_given && holder.is_some_and(|&it| next.is_none_or(|next| it < next.sequence))
+            !is_given && holder.is_some_and(|&held| next.is_none_or(|next| held < next.sequence))
         };
         let mut wanted: Vec<Version> =
-            all.iter().enumerate().filter(is_wanted).map(|it| *it.1).collect();
+            all.iter().enumerate().filter(is_wanted).map(|(_, version)| *version).collect();
         let next = match wanted.get(most) {
             None => DiffCursor::from(window.block(window.last) + 1),
             Some(left_out) => {

@@ -307,7 +307,8 @@ pub(crate) fn decode_leaf(
 fn decode_slot(rest: &mut &[u8], labelled: bool) -> Result<Slot, &'static str> {
     let entry = rest.split_off(..SLOT_ENTRY).ok_or("length")?;
     let kind = PageKind::from_byte(entry[0]);
-    let kind = kind.filter(|it| it.is_head() || *it == PageKind::Chunk).ok_or("directory entry")?;
+    let kind =
+        kind.filter(|kind| kind.is_head() || *kind == PageKind::Chunk).ok_or("directory entry")?;
     let at = PageAddress { offset: get::<7>(entry, 6), length: get32::<4>(entry, 13) };
     check_branch(get32::<3>(entry, 3), kind.branch())?;
     let (first, last, crc) = (entry[1], entry[2], get32::<4>(entry, 17));

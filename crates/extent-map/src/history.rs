@@ -45,8 +45,10 @@ impl State {
         let range = self.next_changed(range_of(block)..u32::MAX, since)?;
         let first = block.saturating_sub(u64::from(range) * RANGE_BLOCKS) as u8;
         let slots = self.directory.range(range).expect("present").slots().iter();
-        let chunks = slots.filter(|it| it.kind == PageKind::Chunk && may_have_newer(it, since));
-        let all = chunks.map(|it| chunk_records(it.bytes(), Format::Plain)).sum::<usize>() + 256;
+        let chunks =
+            slots.filter(|slot| slot.kind == PageKind::Chunk && may_have_newer(slot, since));
+        let all =
+            chunks.map(|slot| chunk_records(slot.bytes(), Format::Plain)).sum::<usize>() + 256;
         let more = (versions.saturating_mul(256) / all).clamp(1, 256) - 1;
         Some(Window { range, first, last: first.saturating_add(more as u8) })
     }
@@ -63,7 +65,7 @@ impl State {
         let (mut versions, mut missing) = (Vec::new(), Vec::new());
         let slots = self.directory.range(range).map_or(&[][..], |entry| entry.slots());
         let is_needed =
-            |it: &&Slot| it.first <= last && first <= it.last && may_have_newer(it, since);
+            |slot: &&Slot| slot.first <= last && first <= slot.last && may_have_newer(slot, since);
         for slot in slots.iter().filter(is_needed) {
             match page_of(slot, loaded) {
                 Some(page) => page.for_each(first, last, |version| versions.push(version)),
@@ -74,7 +76,7 @@ impl State {
             return Err(missing);
         }
         let mut moves = Vec::new();
-        for change in self.directory.delta(range).into_iter().flat_map(|it| it.changes()) {
+        for change in self.directory.delta(range).into_iter().flat_map(|delta| delta.changes()) {
             let blocks = (change.start..=change.last).filter(|block| window.has(*block));
             match change.kind {
                 ChangeKind::Move => moves.push(change),
@@ -106,7 +108,7 @@ impl State {
     /// How much space a write of `sequence` needs in one block that has these versions.
     fn lacks(&self, versions: &[Version], sequence: u64) -> Lacks {
         let (older, others) =
-            versions.split_at(versions.partition_point(|it| it.sequence < sequence));
+            versions.split_at(versions.partition_point(|version| version.sequence < sequence));
         let is_held = |from, below| self.holds.has_any_in(from, below);
         if others.first().is_some_and(|next| !is_held(sequence, next.sequence)) {
             return Lacks::Nothing;
@@ -178,7 +180,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
                 let versions = state.versions_in(window, 0, loaded)?;
                 let mut rest = &versions[..];
                 for within in window.first..=window.last {
-                    let (own, later) = rest.split_at(rest.partition_point(|it| it.block == within));
+                    let (own, later) =
+                        rest.split_at(rest.partition_point(|version| version.block == within));
                     lacks = lacks.max(state.lacks(own, sequence.0));
                     rest = later;
                 }

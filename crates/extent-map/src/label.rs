@@ -54,15 +54,15 @@ impl Labels {
     }
 
     pub fn insert(&mut self, label: Label) {
-        let from = self.0.partition_point(|it| it.highest() + 1 < label.lowest());
-        let to = self.0.partition_point(|it| it.lowest() <= label.highest() + 1).max(from);
-        let joined = self.0[from..to].iter().fold(label, |all, it| all.and(*it));
+        let from = self.0.partition_point(|known| known.highest() + 1 < label.lowest());
+        let to = self.0.partition_point(|known| known.lowest() <= label.highest() + 1).max(from);
+        let joined = self.0[from..to].iter().fold(label, |all, known| all.and(*known));
         self.0.splice(from..to, [joined]);
     }
 
     pub fn overlaps(&self, label: Label) -> bool {
-        let at = self.0.partition_point(|it| it.highest() < label.lowest());
-        self.0.get(at).is_some_and(|it| it.lowest() <= label.highest())
+        let at = self.0.partition_point(|known| known.highest() < label.lowest());
+        self.0.get(at).is_some_and(|known| known.lowest() <= label.highest())
     }
 }
 

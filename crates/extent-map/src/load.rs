@@ -156,7 +156,7 @@ async fn load_changes(
             let damaged = |problem| MapError::DamagedPage { what, at, problem };
             let read = read(io, what, at, crc).await;
             let restored =
-                read.and_then(|it| restore(state, generation, &it, crc).map_err(damaged));
+                read.and_then(|page| restore(state, generation, &page, crc).map_err(damaged));
             if let Err(error) = restored {
                 errors.push(error);
                 lost = Some(generation);

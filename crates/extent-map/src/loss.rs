@@ -144,7 +144,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         state
             .shelves
             .iter()
-            .map(|(range, it)| (u64::from(*range) * RANGE_BLOCKS, it.clone()))
+            .map(|(range, shelf)| (u64::from(*range) * RANGE_BLOCKS, shelf.clone()))
             .collect()
     }
 
@@ -192,8 +192,9 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         let Some(lost) = lost() else { return Ok(false) };
         let state = &mut *self.state.borrow_mut();
         let delta = state.directory.delta(range);
-        let has_moved = delta.is_some_and(|it| it.changes().any(|it| it.kind == ChangeKind::Move));
-        let shelf = state.shelves.get(&range).filter(|it| it.pages == pages && !has_moved);
+        let has_moved = delta
+            .is_some_and(|delta| delta.changes().any(|change| change.kind == ChangeKind::Move));
+        let shelf = state.shelves.get(&range).filter(|shelf| shelf.pages == pages && !has_moved);
         let Some(shelf) = shelf else { return Ok(false) };
         found.retain_mut(|version| {
             let block = window.block(version.block);
@@ -233,7 +234,9 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
             let mut shown = vec![Best::NONE; range.count as usize];
             state.look(at.0, range, loaded, &mut shown)?;
             let blocks = (range.start..).zip(shown);
-            Ok(blocks.map(|(block, it)| state.proves(at.0, block, it.sequence, loaded)).collect())
+            Ok(blocks
+                .map(|(block, version)| state.proves(at.0, block, version.sequence, loaded))
+                .collect())
         })
         .await
     }
@@ -249,7 +252,7 @@ impl State {
     /// `at`, which has brought in the pages that can tell.
     fn proves(&self, at: u64, block: u64, sequence: u64, loaded: &Loaded) -> bool {
         let within = (block % RANGE_BLOCKS) as u8;
-        let slots = self.directory.range(range_of(block)).map_or(&[][..], |it| it.slots());
+        let slots = self.directory.range(range_of(block)).map_or(&[][..], |range| range.slots());
         let mut pages = slots.iter().filter_map(|slot| Some((slot, page_of(slot, loaded)?)));
         pages.any(|(slot, page)| {
             if slot.kind.is_head() {
@@ -338,7 +341,8 @@ impl State {
 /// Those of `blocks` that are in `range`, if any.
 fn overlap(range: u32, blocks: &Range<u64>) -> Option<Range<u64>> {
     let first = u64::from(range) * RANGE_BLOCKS;
-    Some(blocks.start.max(first)..blocks.end.min(first + RANGE_BLOCKS)).filter(|it| !it.is_empty())
+    Some(blocks.start.max(first)..blocks.end.min(first + RANGE_BLOCKS))
+        .filter(|part| !part.is_empty())
 }
 
 #[cfg(test)]

@@ -136,7 +136,9 @@ impl State {
         let delta = self.directory.delta(range);
         // A change that is older than the pages, as a resync brings them, lands in their history.
         let sequences = delta.into_iter().flat_map(|delta| delta.changes());
-        let sequences = sequences.filter(|it| it.kind != ChangeKind::Move).map(|it| it.sequence);
+        let sequences = sequences
+            .filter(|change| change.kind != ChangeKind::Move)
+            .map(|change| change.sequence);
         let mut sequences = sequences.chain(wide.iter().map(|wide| wide.sequence));
         let needs_history = prune == Prune::All
             || entry.lacks_head()
@@ -471,9 +473,9 @@ impl Work {
         loose.sort_by_key(|ended| ended.label.lowest());
         for these in loose.chunks_mut(CHUNK_RECORDS_MAX) {
             let label = these.iter().fold(these[0].label, |all, ended| all.and(ended.label));
-            these.sort_unstable_by_key(|it| it.entry.version.key());
+            these.sort_unstable_by_key(|ended| ended.entry.version.key());
             let (versions, ends): (Vec<Version>, Vec<u64>) =
-                these.iter().map(|it| (it.entry.version, it.entry.end)).unzip();
+                these.iter().map(|ended| (ended.entry.version, ended.entry.end)).unzip();
             let ends = (format == Format::WithEnds).then_some(&ends[..]);
             kept.push(Kept::Fresh(Page::chunk(range, &versions, ends), label));
         }

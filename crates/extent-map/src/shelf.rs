@@ -29,7 +29,7 @@ pub struct Shelf {
 impl Shelf {
     /// Whether the range's newest versions are among them.
     pub(crate) fn has_head(&self) -> bool {
-        self.pages.iter().any(|it| PageKind::from_byte(it.kind).is_some_and(PageKind::is_head))
+        self.pages.iter().any(|page| PageKind::from_byte(page.kind).is_some_and(PageKind::is_head))
     }
 
     /// Gives a version of one of the pages the place that it has now.

@@ -48,7 +48,7 @@ impl Key {
     /// A signing request for it, as PEM.
     pub fn request(&self) -> Result<Vec<u8>, CertificateError> {
         let request = named("Ballast".to_owned()).serialize_request(&*self.0);
-        Ok(request.and_then(|it| it.pem()).map_err(not_made)?.into_bytes())
+        Ok(request.and_then(|request| request.pem()).map_err(not_made)?.into_bytes())
     }
 
     /// As a file has it.

@@ -120,7 +120,7 @@ impl Certificates {
             {
                 return Ok(Some(State { files, loaded, problem: None }));
             }
-            let uri = |it: &Certified| Identity::uri(&it.identity, it.cluster);
+            let uri = |certified: &Certified| Identity::uri(&certified.identity, certified.cluster);
             Err(CertificateError::OtherIdentity { own: uri(&own), new: uri(&loaded.own) })
         });
         let mut state = self.state();
@@ -157,7 +157,7 @@ impl Loaded {
     fn of(files: &Files, provider: &CryptoProvider) -> Result<Self, CertificateError> {
         let unproven = |why: verifier::Unproven| CertificateError::Unproven(why.to_string());
         let (trust, chain) = (parse(&files.trust, TRUST)?, parse(&files.chain, CHAIN)?);
-        let anchor = |it| webpki::anchor_from_trusted_cert(it).map(|it| it.to_owned()).ok();
+        let anchor = |ca| webpki::anchor_from_trusted_cert(ca).map(|anchor| anchor.to_owned()).ok();
         let anchors = trust.iter().map(anchor).collect::<Option<_>>();
         let anchors = anchors.ok_or(CertificateError::NotPem(TRUST))?;
         let own = verifier::read(&chain[0]).map_err(unproven)?;
@@ -172,8 +172,8 @@ impl Loaded {
         let pair = CertifiedKey::from_der(chain, key, provider);
         let pair = pair.map_err(|error| CertificateError::KeyDiffers(error.to_string()))?;
         let pair = Arc::new(SingleCertAndKey::from(pair));
-        let [general, host] =
-            [Profile::General, Profile::Host].map(|it| configs(it, provider, &verifier, &pair));
+        let [general, host] = [Profile::General, Profile::Host]
+            .map(|profile| configs(profile, provider, &verifier, &pair));
         Ok(Self { own, general, host })
     }
 }

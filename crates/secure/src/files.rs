@@ -81,7 +81,8 @@ impl Files {
         if folder.join(AUTHORITY_KEY).exists() {
             return Some(format!("{} has the CA's key: keep that off the nodes", folder.display()));
         }
-        let (key, is_open) = (folder.join(KEY), |it: fs::Metadata| it.mode() & 0o004 != 0);
+        let (key, is_open) =
+            (folder.join(KEY), |metadata: fs::Metadata| metadata.mode() & 0o004 != 0);
         let is_open = [folder, &key].iter().all(|path| path.metadata().is_ok_and(is_open));
         is_open.then(|| format!("every user can read {}: run `chmod 600` on it", key.display()))
     }
@@ -115,7 +116,8 @@ impl Files {
     /// Writes them to a new folder beside the link `name`, and then turns that to it. So no power
     /// loss leaves a key with another's certificate, and the old CAs are not kept.
     pub fn write_behind(&self, folder: &Path, name: &str) -> Result<(), CertificateError> {
-        let is_first = fs::read_link(folder.join(name)).is_ok_and(|it| it == Path::new("1"));
+        let is_first =
+            fs::read_link(folder.join(name)).is_ok_and(|target| target == Path::new("1"));
         let (old, new) = if is_first { ("1", "2") } else { ("2", "1") };
         let remove = |name| match fs::remove_dir_all(folder.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -180,7 +182,7 @@ fn read(folder: &Path, name: &str) -> Result<Zeroizing<Vec<u8>>, CertificateErro
 /// Reads a small file that may hold a key.
 pub(crate) fn read_secret(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
     // Opening a pipe would wait for ever.
-    let length = fs::metadata(path).map(|it| it.is_file().then_some(it.len()))?;
+    let length = fs::metadata(path).map(|metadata| metadata.is_file().then_some(metadata.len()))?;
     let length = length.filter(|&bytes| bytes <= FILE_BYTES_MAX).ok_or_else(|| {
         io::Error::other(format!("it is no file of at most {FILE_BYTES_MAX} bytes"))
     })?;

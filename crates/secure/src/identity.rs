@@ -181,8 +181,11 @@ mod tests {
     #[test]
     fn dates_allow_for_a_slow_clock_and_warn_in_the_last_third() {
         let (cluster, identity) = (ClusterId::default(), "admin/a".parse().unwrap());
-        let it = Certified { cluster, identity, issued: 1000, expires: 1900 };
-        assert_eq!([699, 700, 1900, 1901].map(|at| it.is_valid_at(at)), [false, true, true, false]);
-        assert_eq!([1599, 1600, 5000].map(|at| it.is_due_at(at)), [false, true, true]);
+        let certified = Certified { cluster, identity, issued: 1000, expires: 1900 };
+        assert_eq!(
+            [699, 700, 1900, 1901].map(|at| certified.is_valid_at(at)),
+            [false, true, true, false]
+        );
+        assert_eq!([1599, 1600, 5000].map(|at| certified.is_due_at(at)), [false, true, true]);
     }
 }

@@ -72,9 +72,12 @@ mod tests {
         let (ring, keys) = (Keyring::default(), [("nvme", 1), ("default", 3), ("nvme", 2)]);
         let key = |(name, nth)| Arc::new(WrappingKey::new(name, nth, &[nth as u8; 32]));
         ring.set(keys.map(key).to_vec(), Vec::new());
-        let all =
-            ["a:lease:1", "a:lease:2"].into_iter().flat_map(|it| LeaseSecrets::all(&ring, it));
-        let texts = Vec::from_iter(all.flat_map(|it| [it.host.text(), it.controller.text()]));
+        let all = ["a:lease:1", "a:lease:2"]
+            .into_iter()
+            .flat_map(|subsystem| LeaseSecrets::all(&ring, subsystem));
+        let texts = Vec::from_iter(
+            all.flat_map(|secrets| [secrets.host.text(), secrets.controller.text()]),
+        );
         assert_eq!(BTreeSet::from_iter(&texts).len(), 8);
         // By Python's hmac and zlib. Hosts keep their secrets through an update.
         assert_eq!(texts[0], "DHHC-1:00:rcqK8QttADvnm3ltOLmmUh4MIBI1rVvAhOXhlMC2I/pMuDD4:");

@@ -18,11 +18,11 @@ impl PublicKey {
     /// All these keys begin with the same bytes, so finding one needs no parser. A sender that
     /// hides a second key in its request gets no more than by asking for that one.
     pub(crate) fn in_request(request: &[u8]) -> Option<Self> {
-        let request = Some(request).filter(|it| it.len() <= REQUEST_BYTES_MAX)?;
+        let request = Some(request).filter(|request| request.len() <= REQUEST_BYTES_MAX)?;
         let request = CertificateSigningRequestDer::from_pem_slice(request).ok()?;
         let any = Self([0; POINT_BYTES]).subject_public_key_info();
         let beginning = &any[..any.len() - POINT_BYTES];
-        let point = request.windows(any.len()).find_map(|it| it.strip_prefix(beginning))?;
+        let point = request.windows(any.len()).find_map(|window| window.strip_prefix(beginning))?;
         point.try_into().ok().map(Self)
     }
 }

@@ -179,7 +179,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Secured<S> {
         let any = ServerName::try_from("ballast").expect("it is a name");
         let connection = ClientConnection::new(own.configs(profile).0, any);
         let shaken = self.shake_hands(connection.map_err(TlsError::from)?.into(), profile).await;
-        let has_hello = self.tls.as_ref().and_then(|it| it.connection.protocol_version()).is_some();
+        let has_hello =
+            self.tls.as_ref().and_then(|tls| tls.connection.protocol_version()).is_some();
         shaken.map_err(|error| if has_hello { error } else { TlsError::NotSpoken.into() })
     }
 
@@ -453,7 +454,8 @@ mod tests {
         let [mut near, mut far] = meet(&host, &node, 1000).await.map(Result::unwrap);
         assert_eq!((near.peer(), far.peer()), (Some(&node.own()), Some(&host.own())));
         assert_eq!((host.own().issued, host.own().expires), (1000, 1060));
-        let (sent, mut received) = (Vec::from_iter((0..300_000).map(|it| it as u8)), Vec::new());
+        let (sent, mut received) =
+            (Vec::from_iter((0..300_000).map(|number| number as u8)), Vec::new());
         let send = async {
             near.write_all(&sent).await?;
             near.shutdown().await

@@ -43,7 +43,7 @@ async fn second_snapshot(node: &Node) -> Vec<Option<u64>> {
 #[test]
 fn a_snapshot_keeps_the_blocks_that_were_not_in_the_page_when_the_volume_is_overwritten() {
     for (level, is_found_first) in
-        [Level::OLDEST, Level::NEWEST].map(|it| [(it, true), (it, false)]).concat()
+        [Level::OLDEST, Level::NEWEST].map(|level| [(level, true), (level, false)]).concat()
     {
         run(async {
             let node = with_history(level).await;
@@ -52,7 +52,7 @@ fn a_snapshot_keeps_the_blocks_that_were_not_in_the_page_when_the_volume_is_over
             let node =
                 if is_found_first { after_a_run(image).await } else { Node::on(image).await };
             // Not the older versions of blocks 0 and 255, which the first snapshot shows.
-            let right = (0..256).map(|it| (it % 255 != 0).then_some((1 << 16) + it));
+            let right = (0..256).map(|block| (block % 255 != 0).then_some((1 << 16) + block));
             let right: Vec<_> = right.collect();
             node.take(&[write(7, 0, blocks(200, 7)), trim(8, 200, 56)]).await;
             if is_found_first {

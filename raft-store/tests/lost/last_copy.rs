@@ -99,7 +99,8 @@ pub async fn export_view(replica: &Replica, view: Option<SnapshotId>) -> Vec<(Op
             Some(id) => replica.salvage_snapshot(id, range).await,
             None => replica.salvage(range).await,
         };
-        for (part, nth) in parts.iter().flat_map(|it| (0..it.count as usize).map(move |n| (it, n)))
+        for (part, nth) in
+            parts.iter().flat_map(|part| (0..part.count as usize).map(move |n| (part, n)))
         {
             let word = part.content.as_ref().map(|content| match content {
                 ReadContent::Hole => 0,
@@ -117,7 +118,9 @@ pub async fn export_view(replica: &Replica, view: Option<SnapshotId>) -> Vec<(Op
 pub async fn after_a_run(image: Image) -> Node {
     let node = Node::on(image).await;
     node.apply().await;
-    for (view, number) in views().into_iter().flat_map(|view| (0..6).map(move |it| (view, it))) {
+    for (view, number) in
+        views().into_iter().flat_map(|view| (0..6).map(move |number| (view, number)))
+    {
         let _met = words(node.replica(), view, page(number)).await;
     }
     while node.pool.quiesce_maps().await.is_err() {}
@@ -352,7 +355,7 @@ async fn two_without_their_moves() -> Image {
 fn a_replica_that_is_dropped_does_not_end_the_search_for_the_lost_moves_of_another() {
     run(async {
         let node = Node::on(two_without_their_moves().await).await;
-        assert!(node.pool.replicas().iter().all(|it| it.lost().is_some()));
+        assert!(node.pool.replicas().iter().all(|replica| replica.lost().is_some()));
         node.env.disk.borrow_mut().read_stall = Some(Duration::from_secs(1));
         node.env.sleep(Duration::from_millis(100)).await;
         node.pool.drop_replica(ReplicaId(2)).await.unwrap();

@@ -86,7 +86,11 @@ fn blocks_behind_an_unreadable_header_are_collected() {
 /// The batches of a stream, each with the block of its header.
 fn batches(image: &Image, stream: StreamId) -> Vec<(u64, Batch)> {
     let decoded = |at| Some((at, Batch::decode(&image.block(at).into()).ok()?));
-    image.written_blocks().filter_map(decoded).filter(|it| it.1.fields.stream == stream).collect()
+    image
+        .written_blocks()
+        .filter_map(decoded)
+        .filter(|(_, batch)| batch.fields.stream == stream)
+        .collect()
 }
 
 #[test]
@@ -100,7 +104,8 @@ fn the_writes_of_a_replica_whose_creation_is_lost_take_no_space() {
         }
         let mut image = node.env.image(&path());
         let log = batches(&image, StreamId::Hot);
-        let creates = |batch: &Batch| batch.records.iter().any(|it| it.replica == ReplicaId(2));
+        let creates =
+            |batch: &Batch| batch.records.iter().any(|record| record.replica == ReplicaId(2));
         image.rot(log.iter().find(|(_, batch)| creates(batch)).unwrap().0, 40);
         let node = Node::open(image).await;
         assert!(node.pool.replica(ReplicaId(2)).is_none());

@@ -87,7 +87,9 @@ impl Expected {
                 ..
             } => {
                 let blocks = self.head[range.start as usize..].iter_mut();
-                blocks.zip(bytes.chunks(BLOCK_SIZE)).for_each(|(it, new)| *it = first_word(new));
+                blocks
+                    .zip(bytes.chunks(BLOCK_SIZE))
+                    .for_each(|(word, new)| *word = first_word(new));
             }
             Body::Write { .. } => panic!("not one write with its data"),
             Body::Trim { start, count } => {

@@ -333,8 +333,9 @@ impl File for MemoryFile {
         let (state, block) = (self.disk.borrow(), BLOCK_SIZE as u64);
         let (image, end) = (&state.images[&self.path], self.size.min(within.end) / block);
         let mut asked = within.start / block..if state.tells_unwritten { end } else { 0 };
-        let found = asked.find(|&it| !image.is_written(it)).map(|start| {
-            start * block..image.blocks.range(start..end).next().map_or(end, |it| *it.0) * block
+        let found = asked.find(|&number| !image.is_written(number)).map(|start| {
+            start * block
+                ..image.blocks.range(start..end).next().map_or(end, |written| *written.0) * block
         });
         std::future::ready(Ok(found))
     }

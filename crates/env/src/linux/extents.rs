@@ -80,7 +80,7 @@ pub(super) fn next_unwritten(file: &Handle, within: Range<u64>) -> io::Result<Op
             answered => answered?,
         };
         let extents = &question.extents[..question.head.mapped_extents as usize];
-        for extent in extents.iter().filter(|it| it.flags & FIEMAP_EXTENT_UNWRITTEN != 0) {
+        for extent in extents.iter().filter(|extent| extent.flags & FIEMAP_EXTENT_UNWRITTEN != 0) {
             // The file system's blocks may be smaller than ours.
             let first = extent.logical.max(start).next_multiple_of(BLOCK_SIZE_U64);
             let last = (extent.logical + extent.length).min(end) / BLOCK_SIZE_U64 * BLOCK_SIZE_U64;
@@ -88,7 +88,7 @@ pub(super) fn next_unwritten(file: &Handle, within: Range<u64>) -> io::Result<Op
                 return Ok(Some(first..last));
             }
         }
-        start = extents.last().map_or(end, |it| it.logical + it.length);
+        start = extents.last().map_or(end, |last| last.logical + last.length);
     }
     Ok(None)
 }

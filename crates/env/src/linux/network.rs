@@ -66,7 +66,7 @@ impl Network for LinuxEnv {
 /// # Errors
 /// With cause and remedy. `NotFound` means that the folder is missing.
 pub fn check_socket_path(path: &Path) -> io::Result<()> {
-    let folder = path.parent().filter(|it| !it.as_os_str().is_empty());
+    let folder = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let (kind, problem) = match (folder, std::fs::symlink_metadata(path)) {
         _ if path.as_os_str().len() > UNIX_PATH_BYTES_MAX => (
             io::ErrorKind::InvalidInput,

@@ -118,7 +118,7 @@ impl<T> MpscReceiver<T> for Receiver<T> {
             Ok(message) => Poll::Ready(Some(message)),
             Err(TryRecvError::Disconnected) => Poll::Ready(None),
             Err(TryRecvError::Empty) => {
-                let known = self.0.receiver.take().filter(|it| it.will_wake(context.waker()));
+                let known = self.0.receiver.take().filter(|waker| waker.will_wake(context.waker()));
                 self.0.receiver.set(known.or_else(|| Some(context.waker().clone())));
                 Poll::Pending
             }

@@ -37,8 +37,8 @@ impl Volume {
         self.map.settle().await.unwrap();
         self.map.write_frozen(self.map.freeze()).await.unwrap();
         let state = self.map.state.borrow();
-        let slots = state.directory.range(0).into_iter().flat_map(|it| it.slots());
-        slots.filter(|it| it.kind == PageKind::Chunk).map(|it| it.at).collect()
+        let slots = state.directory.range(0).into_iter().flat_map(|range| range.slots());
+        slots.filter(|slot| slot.kind == PageKind::Chunk).map(|slot| slot.at).collect()
     }
 
     /// Writes block 0 at each sequence, and cuts a snapshot of it. Returns the chunks.

@@ -135,7 +135,9 @@ fn a_block_with_more_versions_than_a_page_holds_comes_in_several() {
             let page = volume.map.diff(pin, Sequence(20), from, 8).await.unwrap();
             assert!(page.runs.iter().map(|run| run.count).sum::<u32>() <= 16);
             for run in &page.runs {
-                given.extend((run.start..).take(run.count as usize).map(|it| (it, run.sequence.0)));
+                given.extend(
+                    (run.start..).take(run.count as usize).map(|block| (block, run.sequence.0)),
+                );
             }
             next = page.next.map(|block| DiffCursor { block, partly: page.partly });
         }

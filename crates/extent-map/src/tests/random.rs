@@ -358,7 +358,7 @@ impl Volume {
         assert!(lost.is_empty() && leaked.is_empty(), "lost {lost:?}, leaked {leaked:?}");
         if self.pins.is_empty() {
             let head =
-                self.blocks.iter().filter_map(|&it| self.model.visible(self.sequence, it)?.1);
+                self.blocks.iter().filter_map(|&block| self.model.visible(self.sequence, block)?.1);
             assert_eq!(self.map.history_blocks() as usize, needed.len() - head.count());
         }
     }

@@ -105,7 +105,7 @@ pub struct KeyFile {
 
 impl KeyFile {
     fn at(path: PathBuf) -> Result<Self, KeyFileError> {
-        let parts = path.file_name().and_then(|it| it.to_str()?.split_once('.'));
+        let parts = path.file_name().and_then(|name| name.to_str()?.split_once('.'));
         let parts = parts.filter(|(name, version)| {
             is_key_name(name) && version.starts_with(|first| matches!(first, '1'..='9'))
         });
@@ -167,10 +167,12 @@ pub fn write_new_key(folder: &Path, name: &str) -> Result<(KeyId, PathBuf), KeyF
     if !is_key_name(name) {
         return Err(KeyFileError::NameInvalid(name.to_owned()));
     }
-    let versions = read_key_folder(folder)?.into_iter().flatten().filter(|it| it.name == name);
-    let last = versions.max_by_key(|it| it.version);
-    let version = last.as_ref().map_or(0, |it| it.version).saturating_add(1);
-    if let Some(last) = last.filter(|it| matches!(KeyText::read(&it.path), Ok(KeyText::Vault(_)))) {
+    let versions = read_key_folder(folder)?.into_iter().flatten().filter(|file| file.name == name);
+    let last = versions.max_by_key(|last| last.version);
+    let version = last.as_ref().map_or(0, |last| last.version).saturating_add(1);
+    if let Some(last) =
+        last.filter(|file| matches!(KeyText::read(&file.path), Ok(KeyText::Vault(_))))
+    {
         return Err(KeyFileError::InVault(last.path));
     }
     let (path, mut bytes) = (folder.join(format!("{name}.{version}")), KeyBytes::default());
@@ -194,7 +196,7 @@ mod tests {
     fn a_key_is_the_same_however_it_is_spelt() {
         let bytes = [0xab; 32];
         let (hex, base64) = ("ab".repeat(32), STANDARD.encode(bytes));
-        let of = |text: &[u8]| KeyText::parse(text).map(|it| it.fingerprint());
+        let of = |text: &[u8]| KeyText::parse(text).map(|text| text.fingerprint());
         assert_eq!(of(&bytes), Some(fingerprint(&bytes)));
         for text in [hex.to_uppercase(), format!("\u{feff}{hex}\r\n"), format!(" {base64}\n")] {
             assert_eq!(of(text.as_bytes()), of(&bytes), "{text:?}");

@@ -144,7 +144,7 @@ mod tests {
         let (key, data) = (WrappingKey::new("a", 1, &[7; 32]), DataKey::draw(random));
         let wrapped = key.wrap(&data, volume, 3, random);
         assert_eq!(key.unwrap(&wrapped, volume, 3).unwrap().0, data.0);
-        assert!(!wrapped.windows(16).any(|it| *it == data.0[..16]));
+        assert!(!wrapped.windows(16).any(|window| *window == data.0[..16]));
         assert_ne!(wrapped, key.wrap(&data, volume, 3, random), "each has its own nonce");
         assert!(key.unwrap(&wrapped, other, 3).or(key.unwrap(&wrapped, volume, 4)).is_none());
         assert!(WrappingKey::new("a", 1, &[8; 32]).unwrap(&wrapped, volume, 3).is_none());
