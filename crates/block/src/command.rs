@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use thiserror::Error;
 
-use crate::{AlignedBuf, ByteRange, Payload};
+use crate::{AlignedBuf, ByteRange};
 
 /// One command of a host. A protocol session decodes it, the volume answers it.
 #[derive(Debug)]
@@ -109,6 +109,3 @@ impl IoError {
         matches!(self, IoError::Fenced | IoError::ShuttingDown)
     }
 }
-
-/// The payload of a write as it travels to the log: whole blocks, shared.
-pub type BlockPayload = Payload;

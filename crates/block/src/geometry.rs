@@ -94,14 +94,6 @@ impl ByteRange {
         BlockRange::new(first, count)
     }
 
-    /// The whole blocks inside it (may be none).
-    pub fn inner_blocks(&self) -> BlockRange {
-        let first = self.offset.div_ceil(BLOCK_SIZE_U64);
-        let end = self.end() / BLOCK_SIZE_U64;
-        let count = u32::try_from(end.saturating_sub(first)).expect("range length was checked");
-        BlockRange::new(first, count)
-    }
-
     /// Checks that the range lies in a volume of `size` bytes.
     ///
     /// # Errors
@@ -119,11 +111,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn covering_and_inner_blocks() {
+    fn covering_blocks() {
         let range = ByteRange::new(4095, 4098);
         assert_eq!(range.covering_blocks(), BlockRange::new(0, 3));
-        assert_eq!(range.inner_blocks(), BlockRange::new(1, 1));
-        assert_eq!(ByteRange::new(1, 100).inner_blocks().count, 0);
         assert_eq!(ByteRange::new(8192, 0).covering_blocks().count, 0);
     }
 

@@ -80,11 +80,6 @@ struct Chunk {
 }
 
 impl Replica {
-    /// A block number from which on nothing is mapped.
-    pub fn mapped_end(&self) -> u64 {
-        self.inner.map().end()
-    }
-
     /// Lists the written blocks in `from..end`, or in a prefix of it: one call covers at most one
     /// map page. Reads no payload.
     pub async fn written(&self, from: u64, end: u64) -> Result<Stretch, ReadError> {
