@@ -57,11 +57,6 @@ impl Report {
     }
 }
 
-/// Checks and prints.
-///
-/// # Errors
-/// [`DaemonError::Config`] when the file is not valid, [`DaemonError::Unready`] when something else
-/// is wrong.
 pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
     let mut settings = joining::load(&arguments.config, &arguments.overrides)?;
     joining::identify(&mut settings);

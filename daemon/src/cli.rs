@@ -1,5 +1,3 @@
-//! The command line.
-
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
@@ -12,12 +10,10 @@ use crate::size::Size;
 #[derive(Debug, Parser)]
 #[command(name = "ballastd", version = ballast_version::VERSION, max_term_width = 100)]
 pub struct Cli {
-    /// What to do.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Runs the storage node that a configuration file describes, until SIGTERM or SIGINT.
@@ -58,7 +54,6 @@ const WIPE_HELP: &str = "Example:
   ballastd wipe --pool /dev/sdb                    (names the pool and its volumes)
   ballastd wipe --pool /dev/sdb --id 5c0a7e52-8d0e-4f6c-a3a5-0d9a6c1f2b34";
 
-/// Of `ballastd check`.
 #[derive(Debug, Args)]
 pub struct CheckArguments {
     /// The configuration file of the node (TOML; docs/reference/configuration.md).
@@ -67,12 +62,10 @@ pub struct CheckArguments {
     /// Files of other nodes, which must describe the same cluster.
     #[arg(long, value_name = "FILE", num_args = 1..)]
     pub others: Vec<PathBuf>,
-    /// Settings that replace those of the file.
     #[command(flatten)]
     pub overrides: Overrides,
 }
 
-/// Of `ballastd wipe`.
 #[derive(Debug, Args)]
 pub struct WipeArguments {
     /// The disk, partition or file that holds a pool.
@@ -86,13 +79,11 @@ pub struct WipeArguments {
     pub destroy_volumes: bool,
 }
 
-/// Of `ballastd run`.
 #[derive(Debug, Args)]
 pub struct RunArguments {
     /// The configuration file (TOML; docs/reference/configuration.md).
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// Settings that replace those of the file.
     #[command(flatten)]
     pub overrides: Overrides,
 }
@@ -146,7 +137,6 @@ fn parse_label(text: &str) -> Result<(String, String), &'static str> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-/// Of `ballastd format`.
 #[derive(Debug, Args)]
 pub struct FormatArguments {
     /// The configuration file of the node (TOML; docs/reference/configuration.md).
@@ -166,12 +156,10 @@ pub struct FormatArguments {
     /// `ballastctl pool replace` has printed.
     #[arg(long, value_name = "NUMBER")]
     pub replacement: Option<u64>,
-    /// Settings that replace those of the file.
     #[command(flatten)]
     pub overrides: Overrides,
 }
 
-/// Of `ballastd recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArguments {
     /// The configuration file of the node (TOML; docs/reference/configuration.md).
@@ -191,12 +179,10 @@ pub struct RecoverArguments {
     /// Do it.
     #[arg(long, requires = "reason")]
     pub yes: bool,
-    /// Settings that replace those of the file.
     #[command(flatten)]
     pub overrides: Overrides,
 }
 
-/// Of `ballastd dev`.
 #[derive(Debug, Args)]
 pub struct DevArguments {
     /// The folder that keeps the cluster: a new or empty one, or one that this command made.
@@ -229,7 +215,6 @@ pub struct DevArguments {
     pub log_level: String,
 }
 
-/// Of `ballastd dev-node`.
 #[derive(Debug, Args)]
 pub struct DevNodeArguments {
     /// The folder of the cluster.

@@ -60,7 +60,6 @@ pub struct ConfigFile {
     pub raft: RaftTimes,
     #[serde(default)]
     pub volumes: Volumes,
-    /// When replicas move unasked, and how fast.
     #[serde(default)]
     pub moves: Moves,
     #[serde(default)]
@@ -283,25 +282,16 @@ pub enum ConfigError {
     #[error("configuration {} is larger than {}: is it the right file?", .0.display(), Size(CONFIG_BYTES_MAX))]
     TooLarge(PathBuf),
     #[error("configuration {} is not UTF-8 in line {line}: save it as UTF-8", path.display())]
-    Encoding {
-        path: PathBuf,
-        /// The line of the first invalid byte.
-        line: usize,
-    },
+    Encoding { path: PathBuf, line: usize },
     #[error("configuration {} is not valid: {}", path.display(), advised(problem, *hint))]
     Malformed {
         path: PathBuf,
-        /// Line, key and what was expected.
         problem: Box<toml::de::Error>,
         /// What to write instead, for mistakes that are common.
         hint: Option<&'static str>,
     },
     #[error("configuration: {setting} {problem}")]
-    Setting {
-        setting: &'static str,
-        /// What is wrong, and what would be right.
-        problem: String,
-    },
+    Setting { setting: &'static str, problem: String },
 }
 
 impl ConfigFile {

@@ -1,5 +1,3 @@
-//! What ends the program, and its exit code.
-
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -34,11 +32,7 @@ pub enum DaemonError {
     )]
     DiskMissing(PathBuf),
     #[error("{path} is this node's pool, and is never formatted again: {remedy}")]
-    OwnPool {
-        path: PathBuf,
-        /// What was probably meant.
-        remedy: String,
-    },
+    OwnPool { path: PathBuf, remedy: String },
     /// `cluster create` went to several nodes at once.
     #[error(
         "this node creates no cluster, because the one at {0} may be doing that, too: if \
@@ -65,26 +59,13 @@ pub enum DaemonError {
     )]
     Volatile(PathBuf),
     #[error("{path} is no pool of this cluster, and is not formatted: {problem}")]
-    NotFormatted {
-        path: PathBuf,
-        /// Why, and what to do.
-        problem: String,
-    },
+    NotFormatted { path: PathBuf, problem: String },
     #[error("no disk is chosen for {pattern}: {problem}")]
-    Unmatched {
-        /// The entry's pattern.
-        pattern: PathBuf,
-        /// What matches, and what to do.
-        problem: String,
-    },
+    Unmatched { pattern: PathBuf, problem: String },
     #[error(transparent)]
     Join(#[from] JoinError),
     #[error("{}: {problem}", path.display())]
-    Wipe {
-        path: PathBuf,
-        /// What it holds, and what to do.
-        problem: String,
-    },
+    Wipe { path: PathBuf, problem: String },
     /// `ballastd check` has found something, and printed it.
     #[error("{0} wrong, see above")]
     Unready(usize),

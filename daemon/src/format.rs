@@ -16,10 +16,8 @@ use crate::pool::{self, Making};
 use crate::settings::Settings;
 use crate::{joining, logging, numbering};
 
-/// Formats all configured pools, or the requested one, and prints their ids.
-///
-/// # Errors
-/// [`DaemonError`]; a disk that has ever been a pool is refused, and then no pool is made.
+/// Formats all configured pools, or the requested one, and prints their ids. If any disk has ever
+/// been a pool, no pool is made.
 pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
     let mut settings = joining::load(&arguments.config, &arguments.overrides)?;
     logging::start(&settings.log);

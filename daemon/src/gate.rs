@@ -21,7 +21,6 @@ use crate::limits::{FIRST_WORD_SECONDS_MAX, SILENCE_SECONDS_MAX};
 /// Pause after a failed accept, and longest wait for a closed connection to end.
 pub const PAUSE: Duration = Duration::from_millis(100);
 
-/// A listener with a bound.
 pub struct Gate {
     listener: TcpListener,
     free: Arc<Semaphore>,

@@ -69,7 +69,6 @@ fn accounts() -> MutexGuard<'static, Accounts> {
     ACCOUNTS.lock().expect("nothing panics while it is held")
 }
 
-/// The layer that leaves lines out.
 pub struct Limit;
 
 impl<S: Subscriber> Layer<S> for Limit {

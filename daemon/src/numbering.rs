@@ -33,10 +33,8 @@ enum Known {
     Nothing,
 }
 
-/// Gives each disk its shard, and sorts the disks by that.
-///
-/// # Errors
-/// [`ConfigError::Setting`]: two disks have one identity, or none can be the first.
+/// Gives each disk its shard, and sorts the disks by that. Fails if two disks have one identity, or
+/// if none can be the first.
 pub fn number_disks(settings: &mut Settings) -> Result<(), ConfigError> {
     let wrong = |problem| ConfigError::Setting { setting: "the list of disks", problem };
     let twice = |(one, other): (usize, usize), what: String| {

@@ -23,7 +23,6 @@ const BLKID_NOTHING: i32 = 2;
 /// The exit code of `blkid -p` when it finds more than one signature, and prints none.
 const BLKID_AMBIVALENT: i32 = 8;
 
-/// What a disk or file holds.
 pub fn look(path: &Path) -> Result<Holds, DaemonError> {
     let seen = LinuxShard::run(async |env| wipe::look(&env, path).await);
     seen.map_err(DaemonError::system("start a shard"))?

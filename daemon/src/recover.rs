@@ -13,10 +13,8 @@ use crate::cli::RecoverArguments;
 use crate::error::DaemonError;
 use crate::logging::{self, say};
 
-/// Prints the recovery plan for this node, and carries it out if confirmed.
-///
-/// # Errors
-/// [`DaemonError`]; either nothing was written, or repeating the command resumes the recovery.
+/// Prints the recovery plan for this node, and carries it out if confirmed. After an error, either
+/// nothing was written, or repeating the command resumes the recovery.
 pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
     let mut settings = crate::joining::load(&arguments.config, &arguments.overrides)?;
     crate::joining::identify(&mut settings);

@@ -98,9 +98,6 @@ pub struct EndSignals {
 
 impl EndSignals {
     /// Catches them from now on.
-    ///
-    /// # Errors
-    /// When the system refuses.
     pub fn catch() -> Result<Self, DaemonError> {
         let catch = |kind| signal(kind).map_err(DaemonError::system("catch signals"));
         let (terminate, interrupt) =

@@ -3,7 +3,6 @@
 //! A shard's node never leaves its thread: other threads send it closures and get the results over
 //! a channel. If shard 0 ends, the process ends; any other shard ends alone.
 
-use std::future::Future;
 use std::sync::Arc;
 
 use ballast_block::{NodeId, ShardId};
@@ -12,9 +11,7 @@ use ballast_control::server::{Job, ShardDown};
 use ballast_env::Env;
 use ballast_env::linux::LinuxShard;
 use ballast_node::config::NodeConfig;
-
 use ballast_node::shards::ShardWiring;
-
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::DaemonError;
@@ -22,12 +19,10 @@ use crate::error::DaemonError;
 /// Jobs in a shard's queue. Further callers wait for a slot.
 const SHARD_JOBS_MAX: usize = 64;
 
-/// A shard's state.
 #[derive(Clone, Debug)]
 pub enum Condition {
     /// Opening its pool, or waiting for the node's id or for shard 0.
     Starting,
-    /// It answers.
     Serving,
     /// It is stopping on request.
     Stopping,
@@ -47,17 +42,14 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// The shard's number.
     pub fn id(&self) -> ShardId {
         self.id
     }
 
-    /// The shard's current state.
     pub fn condition(&self) -> Condition {
         self.condition.borrow().clone()
     }
 
-    /// Whether it serves.
     pub fn is_serving(&self) -> bool {
         matches!(*self.condition.borrow(), Condition::Serving)
     }
@@ -135,9 +127,6 @@ impl Shard {
 }
 
 /// Starts a shard's thread, which starts its node once `node_id` is known.
-///
-/// # Errors
-/// When the thread can't be spawned.
 pub fn start(
     config: NodeConfig,
     wiring: ShardWiring,

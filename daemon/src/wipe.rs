@@ -17,10 +17,7 @@ const DAMAGED: &str = "damaged";
 
 const IN_USE: &str = "is in use: stop ballastd, or whoever has it open, first";
 
-/// Wipes the pool if it is the one of that id.
-///
-/// # Errors
-/// [`DaemonError`]; then nothing was written.
+/// Wipes the pool if it is the one of that id. A rejection writes nothing.
 pub fn run(arguments: &WipeArguments) -> Result<(), DaemonError> {
     let path = &arguments.pool;
     let holds = look(path)?;

@@ -25,7 +25,6 @@ pub async fn volumes(client: &Client) -> Result<Vec<api::Volume>, DaemonError> {
     Ok(volumes)
 }
 
-/// Creates a volume.
 pub async fn create(
     client: &Client,
     wanted: &WantedVolume,

@@ -75,7 +75,6 @@ pub struct NodeDescription {
 }
 
 impl NodeDescription {
-    /// How many of its pools were made.
     fn pools_made(&self) -> u32 {
         u32::from(self.pool.is_some()) + self.further_pools.len() as u32
     }
@@ -113,7 +112,6 @@ pub struct Folder {
     path: PathBuf,
 }
 
-/// Random bytes of the kernel.
 pub fn random_bytes<const N: usize>() -> Result<[u8; N], DaemonError> {
     use std::io::Read;
     let mut bytes = [0; N];
@@ -124,10 +122,7 @@ pub fn random_bytes<const N: usize>() -> Result<[u8; N], DaemonError> {
 }
 
 impl Folder {
-    /// The cluster in `path`; `None` if there is nothing at all.
-    ///
-    /// # Errors
-    /// When something else is there.
+    /// The cluster in `path`; `None` if there is nothing at all, and an error for anything else.
     pub fn find(path: &Path) -> Result<Option<Self>, DaemonError> {
         let entries = match fs::read_dir(path) {
             Ok(entries) => entries,
@@ -231,7 +226,6 @@ impl Folder {
         Ok(pool::format_new_file(config, shard, making)?.to_string())
     }
 
-    /// A node's settings.
     pub fn settings(&self, id: u32) -> Result<Settings, DaemonError> {
         Ok(Settings::load(&self.config_path(id), &Overrides::default())?)
     }
@@ -286,9 +280,6 @@ impl Folder {
     }
 
     /// Takes the lock of the process that runs the whole cluster.
-    ///
-    /// # Errors
-    /// When another process holds it.
     pub fn lock_cluster(&self) -> Result<Held, DaemonError> {
         let held = try_lock(&self.path.join("cluster.lock"))?;
         held.ok_or_else(|| {

@@ -5,7 +5,6 @@ use std::path::Path;
 use super::folder::{Description, Folder};
 use crate::shell::quoted;
 
-/// How to use the cluster.
 pub fn text(folder: &Folder, description: &Description, has_worker: bool) -> String {
     let program = std::env::current_exe().unwrap_or_else(|_| "ballastd".into());
     let near = |name: &str| {

@@ -53,10 +53,7 @@ impl FromStr for WantedVolume {
     }
 }
 
-/// Runs the cluster until a signal ends it.
-///
-/// # Errors
-/// [`DaemonError`]; nothing is written when the arguments are wrong.
+/// Runs the cluster until a signal ends it. Writes nothing if the arguments are wrong.
 pub fn run(arguments: &DevArguments) -> Result<(), DaemonError> {
     let volumes = check(arguments)?;
     crate::logging::start(&Log { format: LogFormat::Text, level: "warn".into() });

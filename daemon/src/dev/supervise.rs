@@ -50,10 +50,7 @@ enum Event {
 }
 
 impl Plan {
-    /// Runs the cluster until a signal ends it.
-    ///
-    /// # Errors
-    /// [`DaemonError`]; every process is gone then.
+    /// Runs the cluster until a signal ends it. No process is left, also after an error.
     pub async fn run(self) -> Result<(), DaemonError> {
         let mut signals = EndSignals::catch()?;
         let description = self.folder.read()?;
