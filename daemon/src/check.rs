@@ -28,7 +28,7 @@ use crate::joining::{self, disks};
 use crate::logging::say;
 use crate::settings::Settings;
 use crate::shell::quoted;
-use crate::{pool, process};
+use crate::{pool, process, shard};
 
 enum Found {
     Good(String),
@@ -210,7 +210,7 @@ pub fn listens_unseen(config: &NodeConfig) -> Option<String> {
 /// Tries each address alone, and then all together as a start does. `runs`: the node does.
 fn try_listeners(settings: &Settings, runs: bool, report: &mut Report) -> Result<(), DaemonError> {
     let all = listeners(settings);
-    let tried = LinuxShard::run(async |env| {
+    shard::run_here(async |env| {
         let mut alone = Vec::new();
         for (_, address) in &all {
             alone.push(listener(&env, address, runs).await);
@@ -228,8 +228,7 @@ fn try_listeners(settings: &Settings, runs: bool, report: &mut Report) -> Result
             }
             report.add(format!("{setting} {address}"), found);
         }
-    });
-    tried.map_err(DaemonError::system("start a shard"))
+    })
 }
 
 async fn listener(env: &Env, address: &Address, runs: bool) -> Found {

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ballast_block::{PoolId, ReplicaId, ShardId};
-use ballast_env::linux::LinuxShard;
 use ballast_node::config::NodeConfig;
 use ballast_node::offline::format;
 use ballast_node::offline::join::Grant;
@@ -17,6 +16,7 @@ use ballast_node::wipe::{self, Holds};
 use crate::disk::{Medium, folder_of};
 use crate::error::DaemonError;
 use crate::settings::Settings;
+use crate::shard::run_here;
 
 /// The exit code of `blkid -p` when it finds no signature.
 const BLKID_NOTHING: i32 = 2;
@@ -24,8 +24,7 @@ const BLKID_NOTHING: i32 = 2;
 const BLKID_AMBIVALENT: i32 = 8;
 
 pub fn look(path: &Path) -> Result<Holds, DaemonError> {
-    let seen = LinuxShard::run(async |env| wipe::look(&env, path).await);
-    seen.map_err(DaemonError::system("start a shard"))?
+    run_here(async |env| wipe::look(&env, path).await)?
         .map_err(DaemonError::system("read the pool"))
 }
 
@@ -93,10 +92,8 @@ pub fn check_is_durable(settings: &Settings, pool: &Path) -> Result<(), DaemonEr
 
 /// Refuses what [`format()`] would refuse, and writes nothing.
 pub fn check(config: &NodeConfig, making: Making<'_>) -> Result<(), DaemonError> {
-    let checked = LinuxShard::run(async |env| {
-        format::check_format(&env, config, making.create, making.overwrite_foreign).await
-    });
-    Ok(checked.map_err(DaemonError::system("start a shard"))??)
+    let Making { create, overwrite_foreign, .. } = making;
+    Ok(run_here(async |env| format::check_format(&env, config, create, overwrite_foreign).await)??)
 }
 
 pub fn format(
@@ -110,7 +107,7 @@ pub fn format(
         let failed = DaemonError::file("erase the backup GPT of", &config.pool);
         erase_backup_gpt(&config.pool).map_err(failed)?;
     }
-    let made = LinuxShard::run(async |env| match (shard, grant) {
+    let made = run_here(async |env| match (shard, grant) {
         (ShardId(0), Some(grant)) => {
             format::format_granted(&env, config, create, overwrite_foreign, grant).await
         }
@@ -125,7 +122,7 @@ pub fn format(
             Ok(pool)
         }
     });
-    Ok(made.map_err(DaemonError::system("start a shard"))??)
+    Ok(made??)
 }
 
 /// Erases the header of a GPT in the disk's last sector. Beside the pool's protective MBR, other

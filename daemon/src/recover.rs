@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use ballast_block::ReplicaId;
-use ballast_env::linux::LinuxShard;
 use ballast_node::offline::recover::{self, Fate, Group, Plan};
 
 use crate::cli::RecoverArguments;
 use crate::error::DaemonError;
 use crate::logging::{self, say};
+use crate::shard::run_here;
 
 /// Prints the recovery plan for this node, and carries it out if confirmed. After an error, either
 /// nothing was written, or repeating the command resumes the recovery.
@@ -21,8 +21,7 @@ pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
     logging::start(&settings.log);
     let shards =
         &Vec::from_iter(settings.numbered().map(|(shard, config)| (shard, config.clone())));
-    let plan = LinuxShard::run(async |env| recover::plan(&env, shards, &arguments.lost).await);
-    let plan = plan.map_err(DaemonError::system("start a shard"))??;
+    let plan = run_here(async |env| recover::plan(&env, shards, &arguments.lost).await)??;
     if arguments.lost.is_empty() {
         say(
             "No --lost was given: this plan assumes that every disk that was not abandoned is still there.\n",
@@ -47,8 +46,7 @@ pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
     };
     check_survivors(&plan, &arguments.left)?;
     tracing::warn!(reason, lost = ?arguments.lost, "recovering the cluster from a minority");
-    let done = LinuxShard::run(async |env| recover::execute(&env, shards, &plan).await);
-    done.map_err(DaemonError::system("start a shard"))??;
+    run_here(async |env| recover::execute(&env, shards, &plan).await)??;
     say(&format!(
         "\nDone here. Do the same on each other node that is left, then start them.{}",
         new_disks(&plan)

@@ -126,6 +126,11 @@ impl Shard {
     }
 }
 
+/// Runs `main` on the calling thread, for work on a pool whose node does not run.
+pub fn run_here<T>(main: impl AsyncFnOnce(Env) -> T) -> Result<T, DaemonError> {
+    LinuxShard::run(main).map_err(DaemonError::system("start a shard"))
+}
+
 /// Starts a shard's thread, which starts its node once `node_id` is known.
 pub fn start(
     config: NodeConfig,
@@ -141,14 +146,10 @@ pub fn start(
     let main = move || {
         let _recorder = metrics::set_default_local_recorder(&recorder);
         let shard_run = ShardRun { queue, tell: tell.clone(), stopping, overcommit_percent };
-        let ran = LinuxShard::run(|env| shard_run.run(env, config, wiring, node_id));
-        let last = match ran {
-            Ok(Ok(())) => Condition::Stopped,
-            Ok(Err(error)) => Condition::Ended(Arc::new(error)),
-            Err(problem) => {
-                let error = DaemonError::System { action: "start a shard", problem };
-                Condition::Ended(Arc::new(error))
-            }
+        let ran = run_here(async |env| shard_run.run(env, config, wiring, node_id).await);
+        let last = match ran.flatten() {
+            Ok(()) => Condition::Stopped,
+            Err(error) => Condition::Ended(Arc::new(error)),
         };
         tell.send_if_modified(|now| {
             let is_news = !matches!(now, Condition::Ended(_));

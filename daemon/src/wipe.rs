@@ -3,7 +3,6 @@
 
 use std::io;
 
-use ballast_env::linux::LinuxShard;
 use ballast_node::offline::contents::{self, OpenPoolError, OpenStoreError};
 use ballast_node::wipe::{self, Holds};
 
@@ -11,6 +10,7 @@ use crate::cli::WipeArguments;
 use crate::error::DaemonError;
 use crate::logging::say;
 use crate::pool::{describe, look};
+use crate::shard::run_here;
 
 /// The stand-in for a pool id that can't be read.
 const DAMAGED: &str = "damaged";
@@ -22,19 +22,21 @@ pub fn run(arguments: &WipeArguments) -> Result<(), DaemonError> {
     let path = &arguments.pool;
     let holds = look(path)?;
     let problem = |problem: String| DaemonError::Wipe { path: path.clone(), problem };
-    let id = id_of(&holds).ok_or_else(|| problem(what_else(&holds).to_owned()))?;
-    let loss = match LinuxShard::run(async |env| contents::volumes(&env, path).await) {
-        Ok(Ok(volumes)) if volumes.is_empty() => None,
-        Ok(Ok(volumes)) => {
-            Some(format!("It has replicas of these volumes: {}", volumes.join(", ")))
-        }
-        Ok(Err(OpenPoolError::Store(OpenStoreError::Io(error))))
+    let id = match holds {
+        Holds::Pool { pool, .. } => pool.to_string(),
+        Holds::Remains => DAMAGED.to_owned(),
+        Holds::Nothing => return Err(problem("is blank: there is nothing to wipe".to_owned())),
+        Holds::Foreign => return Err(problem("holds no pool of Ballast: nothing was done".into())),
+    };
+    let loss = match run_here(async |env| contents::volumes(&env, path).await)? {
+        Ok(volumes) if volumes.is_empty() => None,
+        Ok(volumes) => Some(format!("It has replicas of these volumes: {}", volumes.join(", "))),
+        Err(OpenPoolError::Store(OpenStoreError::Io(error)))
             if error.kind() == io::ErrorKind::WouldBlock =>
         {
             return Err(problem(IN_USE.to_owned()));
         }
-        Ok(Err(error)) => Some(format!("It may have volumes, which can't be listed ({error})")),
-        Err(error) => return Err(DaemonError::system("start a shard")(error)),
+        Err(error) => Some(format!("It may have volumes, which can't be listed ({error})")),
     };
     let is_named = arguments.id.as_deref().map(str::to_lowercase).as_deref() == Some(&id);
     let what = describe(&holds);
@@ -47,29 +49,13 @@ pub fn run(arguments: &WipeArguments) -> Result<(), DaemonError> {
     if !is_named {
         return Err(problem(format!("holds {what}, without volumes. To wipe it, add --id {id}")));
     }
-    let wiped = LinuxShard::run(async |env| wipe::wipe(&env, path, holds).await);
-    match wiped.map_err(DaemonError::system("start a shard"))? {
+    match run_here(async |env| wipe::wipe(&env, path, holds).await)? {
         Ok(Ok(())) => {
-            say(&format!("wiped: {}", describe(&holds)));
+            say(&format!("wiped: {what}"));
             Ok(())
         }
         Ok(Err(now)) => Err(problem(format!("holds {} by now: nothing was done", describe(&now)))),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(problem(IN_USE.to_owned())),
         Err(error) => Err(DaemonError::system("wipe the pool")(error)),
-    }
-}
-
-fn id_of(holds: &Holds) -> Option<String> {
-    match holds {
-        Holds::Pool { pool, .. } => Some(pool.to_string()),
-        Holds::Remains => Some(DAMAGED.to_owned()),
-        Holds::Nothing | Holds::Foreign => None,
-    }
-}
-
-fn what_else(holds: &Holds) -> &'static str {
-    match holds {
-        Holds::Nothing => "is blank: there is nothing to wipe",
-        _ => "holds no pool of Ballast: nothing was done",
     }
 }

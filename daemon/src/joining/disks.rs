@@ -9,7 +9,7 @@ use ballast_block::NodeId;
 use ballast_block::show::show_size;
 use ballast_env::linux::LinuxShard;
 use ballast_node::config::NodeConfig;
-use ballast_node::offline::format::{check_format, is_empty};
+use ballast_node::offline::format::is_empty;
 use ballast_node::offline::join::Grant;
 use ballast_node::wipe::Holds;
 use nix::fcntl::{FallocateFlags, fallocate};
@@ -71,8 +71,7 @@ pub fn check_is_empty(settings: &Settings, shard: usize) -> Result<(), DaemonErr
         }
     }
     pool::check_is_durable(settings, path)?;
-    let checked = LinuxShard::run(async |env| check_format(&env, config, create, false).await);
-    Ok(checked.map_err(DaemonError::system("start a shard"))??)
+    pool::check(config, Making { create, ..Making::default() })
 }
 
 /// Enlarges the pool files that are under their entries' `size`. One that can't be keeps serving.

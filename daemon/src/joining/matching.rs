@@ -6,14 +6,12 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use ballast_env::linux::LinuxShard;
 use ballast_node::config::NodeConfig;
-use ballast_node::offline::format::check_format;
 use ballast_node::wipe::Holds;
 
 use super::disks::{is_attached, obstacle, sysfs_folder};
 use crate::error::DaemonError;
-use crate::pool;
+use crate::pool::{self, Making};
 use crate::settings::Settings;
 
 /// Puts a disk in the place of each pattern, or notes why there is none.
@@ -115,8 +113,7 @@ fn why_unusable(config: &NodeConfig, disk: &Path) -> Result<Option<String>, Daem
         return Ok(Some(found.what));
     }
     let config = NodeConfig { pool: disk.to_owned(), ..config.clone() };
-    let checked = LinuxShard::run(async |env| check_format(&env, &config, None, false).await);
-    Ok(checked.map_err(DaemonError::system("start a shard"))?.err().map(|error| error.to_string()))
+    pool::check(&config, Making::default()).map(|()| None)
 }
 
 fn ambiguous<'a>(what: &str, disks: impl Iterator<Item = &'a PathBuf>) -> String {

@@ -10,7 +10,6 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use ballast_block::{NodeId, ShardId};
-use ballast_env::linux::LinuxShard;
 use ballast_node::config::NodeConfig;
 use ballast_node::offline::join::{self, Grant, JoinError};
 use ballast_node::offline::trial::{Trial, try_start};
@@ -22,6 +21,7 @@ use crate::config::ConfigError;
 use crate::error::DaemonError;
 use crate::numbering;
 use crate::settings::Settings;
+use crate::shard::run_here;
 
 /// Pause between two attempts to join.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -109,8 +109,7 @@ pub fn identify(settings: &mut Settings) -> bool {
 /// Asks the cluster once for the ids of a first pool.
 pub fn ask(settings: &Settings) -> Result<Grant, DaemonError> {
     let owner = settings.shards.iter().find_map(disks::owner);
-    let asked = LinuxShard::run(async |env| join::join(&env, settings.first(), owner).await);
-    Ok(asked.map_err(DaemonError::system("start a shard"))??)
+    Ok(run_here(async |env| join::join(&env, settings.first(), owner).await)??)
 }
 
 fn wait(
@@ -177,7 +176,7 @@ fn wait(
 /// Whether a pool would open. Writes nothing.
 fn opens(config: &NodeConfig, id: NodeId, shard: ShardId) -> bool {
     let config = &if config.lists_nodes() { config.clone() } else { config.with_id(id) };
-    let tried = LinuxShard::run(async |env| try_start(&env, config, shard).await);
+    let tried = run_here(async |env| try_start(&env, config, shard).await);
     matches!(tried, Ok(Ok(Trial::Opens { .. })))
 }
 
@@ -187,11 +186,10 @@ fn create(settings: &Settings, request: &Request) -> Result<(), DaemonError> {
             "this node can only join its cluster. If that never had a volume, empty the disk";
         return Err(DaemonError::OwnPool { path: further.pool.clone(), remedy: remedy.to_owned() });
     }
-    let granted = LinuxShard::run(async |env| {
+    let (_claim, grant) = run_here(async |env| {
         let claim = Claim::take(settings.first(), env.random_u64())?;
         Ok::<_, DaemonError>((claim, join::create(&env, settings.first()).await?))
-    });
-    let (_claim, grant) = granted.map_err(DaemonError::system("start a shard"))??;
+    })??;
     // The search may have taken long, and ended only because a hanging node was killed since.
     if request.is_closed() {
         return Err(DaemonError::CreationGivenUp);
