@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_block::limits::NODE_SHARDS_MAX;
+use ballast_block::limits::{NODE_SHARDS_MAX, POOL_RETENTION_BYTES_MAX, TRANSFER_BYTES_MAX};
 use ballast_block::{ClusterId, DiskClass, Level, NodeId, ShardId};
 use ballast_env::network::Address;
 use ballast_node::cluster::health::ExposureV1;
@@ -14,7 +15,7 @@ use ballast_node::cluster::limits::{CLUSTER_NODES_MAX, LABEL_BYTES_MAX, NODE_LAB
 use ballast_node::cluster::security::Traffic;
 use ballast_node::cluster::{are_labels_in_bounds, is_node_name};
 use ballast_node::config::{Contact, LeasePolicy, NodeConfig};
-use ballast_node::limits::{NO_SPACE_SECONDS_MAX, READ_CACHE_BYTES};
+use ballast_node::limits::{NO_SPACE_SECONDS_MAX, READ_CACHE_BYTES, REQUEST_MEMORY_BYTES};
 use ballast_node::{RaftSettings, Reads};
 
 use crate::address::{ListenAddress, TcpAddress};
@@ -24,7 +25,9 @@ use crate::config::{
     Volumes,
 };
 use crate::keys::KeysTable;
-use crate::limits::{READ_CACHE_BYTES_MAX, SCRUB_DAYS};
+use crate::limits::{
+    READ_CACHE_BYTES_MAX, REQUEST_MEMORY_BYTES_MAX, REQUEST_MEMORY_BYTES_MIN, SCRUB_DAYS,
+};
 use crate::size::Size;
 use crate::tls::Tls;
 
@@ -41,6 +44,9 @@ const REQUESTS: &str = "memory.requests";
 const READ_CACHE: &str = "memory.read_cache";
 
 const SCRUB_DAYS_MAX: u64 = 365;
+
+const RETENTION_BYTES: RangeInclusive<u64> =
+    4 * TRANSFER_BYTES_MAX as u64..=POOL_RETENTION_BYTES_MAX;
 
 /// The name of the pool's file in a `directory`.
 const POOL_FILE: &str = "pool";
@@ -109,8 +115,7 @@ impl Settings {
             return setting("keys.vault.address", "is no URL: write https://HOST:8200");
         }
         node.labels = labels(file.labels)?;
-        crate::logging::check_level(&file.log.level)
-            .map_err(|problem| ConfigError::Setting { setting: "log.level", problem })?;
+        crate::logging::check_level(&file.log.level).or_else(|why| setting("log.level", why))?;
         node.version = ballast_version::VERSION;
         node.peer_listen = file.listen.peer.map(|address| address.0);
         node.nbd_listen = file.listen.nbd.into_iter().map(|address| address.0).collect();
@@ -126,8 +131,7 @@ impl Settings {
             );
             return setting("level_max", &problem);
         }
-        let requests = file.memory.requests.map(|Size(bytes)| bytes);
-        node.request_memory = request_memory(requests, pools.len())?;
+        node.request_memory = request_memory(file.memory.requests, pools.len())?;
         node.read_cache = read_cache(file.memory.read_cache)?;
         let [grpc, metrics] =
             [file.listen.grpc, file.listen.metrics].map(|address| Some(address?.0));
@@ -135,7 +139,10 @@ impl Settings {
         let shard = |pool| NodeConfig { pool, ..node.clone() };
         let numbers = (0..).map(ShardId).take(pools.len()).collect();
         let shards = pools.into_iter().map(shard).collect();
-        let overcommit_percent = overcommit_percent(file.volumes.overcommit_percent)?;
+        let overcommit_percent = file.volumes.overcommit_percent;
+        if let Some(percent) = overcommit_percent {
+            check_number("volumes.overcommit_percent", percent, 1..=OVERCOMMIT_PERCENT_MAX)?;
+        }
         let (local, log, lock_memory) = (file.listen.local, file.log, file.memory.lock);
         Ok(Self {
             shards,
@@ -280,9 +287,7 @@ pub(crate) fn apply(file: &mut ConfigFile, flags: &Overrides) {
     if let Some(level) = &flags.log_level {
         file.log.level.clone_from(level);
     }
-    if let Some(format) = flags.log_format {
-        file.log.format = format;
-    }
+    file.log.format = flags.log_format.unwrap_or(file.log.format);
 }
 
 /// The node of a file that lists all nodes.
@@ -410,22 +415,27 @@ fn real_path(path: &Path) -> PathBuf {
     })
 }
 
-fn check_retention(bytes: u64) -> Result<u64, ConfigError> {
-    use ballast_block::limits::{POOL_RETENTION_BYTES_MAX, TRANSFER_BYTES_MAX};
-    let least = 4 * TRANSFER_BYTES_MAX as u64;
-    if (least..=POOL_RETENTION_BYTES_MAX).contains(&bytes) {
-        return Ok(bytes);
+fn check_number(
+    key: &'static str,
+    number: u64,
+    range: RangeInclusive<u64>,
+) -> Result<u64, ConfigError> {
+    match range.contains(&number) {
+        true => Ok(number),
+        false => setting(key, format!("is {number}: use {} to {}", range.start(), range.end())),
     }
-    let range = format!("{} to {}", Size(least), Size(POOL_RETENTION_BYTES_MAX));
-    setting("volumes.retention", format!("is {bytes} bytes: use {range}"))
 }
 
-fn no_space_patience(seconds: u64) -> Result<Duration, ConfigError> {
-    if seconds <= NO_SPACE_SECONDS_MAX {
-        return Ok(Duration::from_secs(seconds));
+fn check_bytes(
+    key: &'static str,
+    bytes: u64,
+    range: RangeInclusive<u64>,
+) -> Result<u64, ConfigError> {
+    let (least, most) = (Size(*range.start()), Size(*range.end()));
+    match range.contains(&bytes) {
+        true => Ok(bytes),
+        false => setting(key, format!("is {bytes} bytes: use {least} to {most}")),
     }
-    let problem = format!("is {seconds}: use 0 to {NO_SPACE_SECONDS_MAX}");
-    setting("volumes.no_space_seconds", problem)
 }
 
 fn set_volumes(node: &mut NodeConfig, volumes: Volumes) -> Result<(), ConfigError> {
@@ -439,13 +449,16 @@ fn set_volumes(node: &mut NodeConfig, volumes: Volumes) -> Result<(), ConfigErro
         Leases::Required => LeasePolicy::Required,
         Leases::Optional => LeasePolicy::Optional,
     };
-    if let Some(retention) = volumes.retention {
-        node.retention_bytes = check_retention(retention.0)?;
+    if let Some(Size(bytes)) = volumes.retention {
+        node.retention_bytes = check_bytes("volumes.retention", bytes, RETENTION_BYTES)?;
     }
     if let Some(seconds) = volumes.no_space_seconds {
-        node.no_space_patience = no_space_patience(seconds)?;
+        let seconds = check_number("volumes.no_space_seconds", seconds, 0..=NO_SPACE_SECONDS_MAX)?;
+        node.no_space_patience = Duration::from_secs(seconds);
     }
-    node.scrub_period = scrub_period(volumes.scrub_days.unwrap_or(SCRUB_DAYS))?;
+    let days = volumes.scrub_days.unwrap_or(SCRUB_DAYS);
+    let days = check_number("volumes.scrub_days", days, 0..=SCRUB_DAYS_MAX)?;
+    node.scrub_period = (days > 0).then(|| Duration::from_hours(days * 24));
     Ok(())
 }
 
@@ -463,39 +476,12 @@ fn set_moves(node: &mut NodeConfig, moves: Moves) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// The scrub period; 0 days turns scrubbing off.
-fn scrub_period(days: u64) -> Result<Option<Duration>, ConfigError> {
-    match days {
-        0 => Ok(None),
-        1..=SCRUB_DAYS_MAX => Ok(Some(Duration::from_secs(days * 24 * 3600))),
-        _ => setting("volumes.scrub_days", format!("is {days}: use 0 to {SCRUB_DAYS_MAX}")),
-    }
-}
-
-fn overcommit_percent(percent: Option<u64>) -> Result<Option<u64>, ConfigError> {
-    let wrong = percent.filter(|percent| !(1..=OVERCOMMIT_PERCENT_MAX).contains(percent));
-    match wrong {
-        None => Ok(percent),
-        Some(wrong) => setting(
-            "volumes.overcommit_percent",
-            format!("is {wrong}: use 1 to {OVERCOMMIT_PERCENT_MAX}"),
-        ),
-    }
-}
-
 /// A shard's part of the memory for clients' requests.
-fn request_memory(bytes: Option<u64>, shards: usize) -> Result<usize, ConfigError> {
-    use crate::limits::{REQUEST_MEMORY_BYTES_MAX, REQUEST_MEMORY_BYTES_MIN};
-    use ballast_node::limits::REQUEST_MEMORY_BYTES;
-    let (least, most) = (REQUEST_MEMORY_BYTES_MIN * shards, REQUEST_MEMORY_BYTES_MAX * shards);
-    let bytes = bytes.unwrap_or(REQUEST_MEMORY_BYTES.max(least) as u64);
-    match usize::try_from(bytes) {
-        Ok(fits) if (least..=most).contains(&fits) => Ok(fits / shards),
-        _ => {
-            let range = format!("{} to {}", Size(least as u64), Size(most as u64));
-            setting(REQUESTS, format!("is {bytes} bytes: use {range}"))
-        }
-    }
+fn request_memory(size: Option<Size>, shards: usize) -> Result<usize, ConfigError> {
+    let [least, most] =
+        [REQUEST_MEMORY_BYTES_MIN, REQUEST_MEMORY_BYTES_MAX].map(|bytes| (bytes * shards) as u64);
+    let bytes = size.map_or(least.max(REQUEST_MEMORY_BYTES as u64), |Size(bytes)| bytes);
+    Ok(check_bytes(REQUESTS, bytes, least..=most)? as usize / shards)
 }
 
 fn read_cache(size: Option<Size>) -> Result<usize, ConfigError> {
