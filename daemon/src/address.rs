@@ -1,8 +1,11 @@
-//! Addresses as the configuration file and the command line write them.
+//! Addresses as the configuration file and the command line write them, and what they mean here.
 
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::str::FromStr;
 
 use ballast_env::network::Address;
+use ballast_node::config::NodeConfig;
 use serde::Deserialize;
 use thiserror::Error;
 
@@ -62,4 +65,14 @@ impl TryFrom<String> for ListenAddress {
     fn try_from(text: String) -> Result<Self, AddressError> {
         text.parse()
     }
+}
+
+/// Looks up a TCP address. Blocks.
+pub fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
+    address.to_string().to_socket_addrs().map(Iterator::collect)
+}
+
+/// Where the node listens for its peers.
+pub fn peer_listener(node: &NodeConfig) -> Option<&Address> {
+    node.peer_listen.as_ref().or(node.own().map(|own| &own.peer_address))
 }

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
@@ -19,6 +18,7 @@ use ballast_node::peers::inquiry::InquiryV1;
 use ballast_node::wipe::Holds;
 use ballast_secure::TlsError;
 
+use crate::address::{peer_listener, resolve};
 use crate::cli::CheckArguments;
 use crate::config::ConfigFile;
 use crate::descriptors::Shares;
@@ -175,17 +175,12 @@ fn pool(config: &NodeConfig, shard: ShardId, file: &Path, runs: &mut bool) -> Fo
 /// The node's listen addresses, each with the name of its setting.
 fn listeners(settings: &Settings) -> Vec<(&'static str, &Address)> {
     let first = settings.first();
-    let peer = first.peer_listen.as_ref().or(first.own().map(|contact| &contact.peer_address));
-    let mut all: Vec<_> = peer.map(|address| ("listen.peer", address)).into_iter().collect();
+    let mut all = Vec::from_iter(peer_listener(first).map(|address| ("listen.peer", address)));
     all.extend(first.nbd_listen.iter().map(|address| ("listen.nbd", address)));
     all.extend(first.nvme_listen.as_ref().map(|address| ("listen.nvme", address)));
     all.extend(settings.grpc.as_ref().map(|address| ("listen.grpc", address)));
     all.extend(settings.metrics.as_ref().map(|address| ("listen.metrics", address)));
     all
-}
-
-fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
-    address.to_string().to_socket_addrs().map(Iterator::collect)
 }
 
 /// Detects a peer listener that other machines can't reach: Debian's /etc/hosts maps a machine's
@@ -341,8 +336,7 @@ fn difference(own: &ConfigFile, other: &ConfigFile) -> Option<String> {
         file.nodes.iter().map(|node| (node.id, (node.name.clone(), node.peer.0.clone()))).collect()
     };
     let (own, other) = (by_id(own), by_id(other));
-    let ids = own.keys().chain(other.keys());
-    let id = ids.into_iter().find(|id| own.get(id) != other.get(id))?;
+    let id = own.keys().chain(other.keys()).find(|id| own.get(id) != other.get(id))?;
     let say = |node: Option<&(String, Address)>| {
         node.map_or("no such node".to_owned(), |(name, peer)| format!("{name} at {peer}"))
     };

@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ballast_block::DiskClass;
@@ -13,7 +13,7 @@ use nix::sys::stat::{major, minor};
 use nix::sys::statfs::statfs;
 use tokio::sync::watch;
 
-use crate::shard::{Condition, Shard};
+use crate::shard::Shard;
 
 /// How soon `status` shows that a disk has grown.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -58,8 +58,8 @@ impl Medium {
     }
 
     fn of_device(device: u64) -> Self {
-        let own = format!("/sys/dev/block/{}:{}", major(device), minor(device));
-        if let Ok(file) = fs::read_to_string(format!("{own}/loop/backing_file")) {
+        let own = sysfs_link(device);
+        if let Ok(file) = fs::read_to_string(own.join("loop/backing_file")) {
             return Self::of(Path::new(file.trim_end_matches('\n')));
         }
         let place = fs::read_link(own).unwrap_or_default();
@@ -83,6 +83,10 @@ impl Medium {
     }
 }
 
+pub fn sysfs_link(device: u64) -> PathBuf {
+    format!("/sys/dev/block/{}:{}", major(device), minor(device)).into()
+}
+
 pub fn folder_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
@@ -96,7 +100,7 @@ pub fn size(path: &Path) -> u64 {
 fn class_of(path: &Path) -> Option<DiskClass> {
     let found = fs::metadata(path).ok()?;
     let device = if found.file_type().is_block_device() { found.rdev() } else { found.dev() };
-    class_in_sysfs(Path::new(&format!("/sys/dev/block/{}:{}", major(device), minor(device))))
+    class_in_sysfs(&sysfs_link(device))
 }
 
 /// A device that is made of others has the class of the slowest.
@@ -121,11 +125,8 @@ fn class_in_sysfs(folder: &Path) -> Option<DiskClass> {
 }
 
 /// Keeps a shard informed about its disk, until it ends. `class` is the configured one.
-pub async fn watch(shard: Shard, path: std::path::PathBuf, class: Option<DiskClass>) {
-    if !matches!(
-        shard.wait_for(|condition| !matches!(condition, Condition::Starting)).await,
-        Some(Condition::Serving)
-    ) {
+pub async fn watch(shard: Shard, path: PathBuf, class: Option<DiskClass>) {
+    if !shard.until_started().await {
         return;
     }
     let (tell, mut told) = watch::channel(DiskNow::default());

@@ -20,7 +20,7 @@ use crate::gate::Gate;
 use crate::joining::{self, Joining, disks};
 use crate::prometheus::Metrics;
 use crate::settings::Settings;
-use crate::shard::{self, Condition, Shard};
+use crate::shard::{self, Shard};
 use crate::{check, disk, http, keys, log_limit, logging, process, tls};
 
 /// Time limit for a graceful stop. The node's log has all data, so a hard stop loses nothing; the
@@ -83,11 +83,13 @@ pub fn serve(mut settings: Settings) -> Result<(), DaemonError> {
     keys::follow(settings.keys.clone(), settings.first().keys.clone());
     // Before the first handle of a counter is made.
     let metrics = Metrics::install(&settings);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(DaemonError::system("start the runtime"))?;
-    runtime.block_on(run_node(settings, shares, metrics))
+    block_on(run_node(settings, shares, metrics))
+}
+
+/// Runs `main` in a new runtime on this thread.
+pub fn block_on(main: impl Future<Output = Result<(), DaemonError>>) -> Result<(), DaemonError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(DaemonError::system("start the runtime"))?.block_on(main)
 }
 
 /// SIGTERM and SIGINT.
@@ -206,10 +208,10 @@ async fn tell(shard: Shard, access: Access) {
     let node = access.joining.until_known().await;
     let is_first = shard.id() == ShardId(0);
     let id = shard.id();
-    match shard.wait_for(|now| !matches!(now, Condition::Starting)).await {
-        Some(Condition::Serving) if is_first => tracing::info!(%node, "node serves"),
-        Some(Condition::Serving) => tracing::info!(%node, shard = %id, "shard serves"),
-        _ => {}
+    match shard.until_started().await {
+        true if is_first => tracing::info!(%node, "node serves"),
+        true => tracing::info!(%node, shard = %id, "shard serves"),
+        false => {}
     }
     if let Some(reason) = shard.end().await
         && !is_first

@@ -1,7 +1,7 @@
 //! A node's validated settings: the configuration file, overridden by flags.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use ballast_node::config::{Contact, LeasePolicy, NodeConfig};
 use ballast_node::limits::{NO_SPACE_SECONDS_MAX, READ_CACHE_BYTES, REQUEST_MEMORY_BYTES};
 use ballast_node::{RaftSettings, Reads};
 
-use crate::address::{ListenAddress, TcpAddress};
+use crate::address::{ListenAddress, TcpAddress, peer_listener, resolve};
 use crate::cli::Overrides;
 use crate::config::{
     ConfigError, ConfigFile, DiskEntry, Leases, Log, Moves, NodeEntry, RaftTimes, ReadPolicy,
@@ -250,12 +250,8 @@ fn place(file: &mut ConfigFile, path: &Path) {
         }
     }
     let literal = PathBuf::from(glob::Pattern::escape(&folder.to_string_lossy()));
-    for pattern in file
-        .disks
-        .iter_mut()
-        .flat_map(|disk| &mut disk.pattern)
-        .filter(|pattern| !pattern.is_empty())
-    {
+    let patterns = file.disks.iter_mut().flat_map(|disk| &mut disk.pattern);
+    for pattern in patterns.filter(|pattern| !pattern.is_empty()) {
         *pattern = literal.join(&*pattern).to_string_lossy().into_owned();
     }
     for listen in &mut file.listen.nbd {
@@ -544,18 +540,13 @@ fn joining_node(file: &ConfigFile, join: &[TcpAddress]) -> Result<NodeConfig, Co
 
 fn own_address(file: &ConfigFile, join: &[Address]) -> Result<Address, ConfigError> {
     let listen = file.listen.peer.as_ref().map(|address| &address.0);
-    match file
-        .address
-        .as_ref()
-        .map(|address| &address.0)
-        .or(listen.filter(|address| is_reachable(address)))
-    {
+    let given = file.address.as_ref().map(|address| &address.0);
+    match given.or(listen.filter(|address| is_reachable(address))) {
         Some(given) if is_reachable(given) => return Ok(given.clone()),
         Some(_) => return setting("address", "must be one that the other nodes can connect to"),
         None => {}
     }
-    let resolved: Vec<_> =
-        join.iter().filter_map(|address| address.to_string().to_socket_addrs().ok()).collect();
+    let resolved = Vec::from_iter(join.iter().flat_map(resolve));
     let are_all_known = resolved.len() == join.len();
     let resolved = resolved.into_iter().flatten();
     // Debian's /etc/hosts maps a machine's own name to a loopback address.
@@ -627,10 +618,9 @@ fn disk(entry: &DiskEntry) -> Result<(PathBuf, NewPool), ConfigError> {
 
 /// Finds the kinds of traffic for which the node listens on an address other than loopback.
 fn exposure(node: &NodeConfig, grpc: Option<&Address>, allows_plain: bool) -> ExposureV1 {
-    let peer = node.peer_listen.as_ref().or(node.own().map(|contact| &contact.peer_address));
     let hosts = node.nbd_listen.iter().chain(&node.nvme_listen);
     let ports = [
-        (Traffic::Peers, Vec::from_iter(peer)),
+        (Traffic::Peers, Vec::from_iter(peer_listener(node))),
         (Traffic::Admin, Vec::from_iter(grpc)),
         (Traffic::Hosts, Vec::from_iter(hosts)),
     ];

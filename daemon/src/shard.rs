@@ -64,10 +64,16 @@ impl Shard {
     }
 
     /// Waits for a state that satisfies `wanted`; `None` if the thread exits without reporting one.
-    pub async fn wait_for(&self, wanted: impl Fn(&Condition) -> bool) -> Option<Condition> {
+    async fn wait_for(&self, wanted: impl Fn(&Condition) -> bool) -> Option<Condition> {
         let mut condition = self.condition.clone();
         let found = condition.wait_for(|now| wanted(now)).await;
         found.ok().map(|condition| condition.clone())
+    }
+
+    /// Waits until the shard's start is over. Returns whether the shard serves.
+    pub async fn until_started(&self) -> bool {
+        let started = self.wait_for(|now| !matches!(now, Condition::Starting)).await;
+        matches!(started, Some(Condition::Serving))
     }
 
     /// Waits until the shard has ended. Returns the error, unless it stopped on request.

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ballast_block::key::DEFAULT_KEY;
+use ballast_block::limits::UNIX_PATH_BYTES_MAX;
 use ballast_block::{ClusterId, ShardId};
 use ballast_secure::at_rest::write_new_key;
 use ballast_secure::{Authority, CertificateError, Identity, Key, Order, Role};
@@ -27,9 +28,6 @@ use crate::pool::{self, Making};
 use crate::process::wall_ms;
 use crate::settings::Settings;
 use crate::size::Size;
-
-/// The longest Unix socket path, in bytes: `sun_path` of unix(7), less the terminating NUL.
-const SOCKET_PATH_MAX: usize = 107;
 
 /// `dev.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -161,7 +159,7 @@ impl Folder {
         let ports = ports::pick(nodes as usize * 5)?;
         let nodes = (1..=nodes).zip(ports.as_chunks::<5>().0).map(|(id, ports)| {
             let socket = folder.node_path(id).join("nbd.sock");
-            let fits = socket.as_os_str().len() <= SOCKET_PATH_MAX;
+            let fits = socket.as_os_str().len() <= UNIX_PATH_BYTES_MAX;
             let url = || format!("nbd+unix:///VOLUME?socket={}", socket.display());
             NodeDescription {
                 id,

@@ -106,11 +106,7 @@ pub fn run(arguments: &DevArguments) -> Result<(), DaemonError> {
         is_new,
         worker,
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(DaemonError::system("start the runtime"))?;
-    runtime.block_on(plan.run())
+    crate::run::block_on(plan.run())
 }
 
 fn check(arguments: &DevArguments) -> Result<Vec<WantedVolume>, DaemonError> {

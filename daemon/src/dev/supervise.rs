@@ -88,8 +88,7 @@ impl Plan {
                     never = worker::tell_if_failed(worker.as_mut(), &self.folder) => match never {},
                 }
             }
-            Ok(false) => Ok(()),
-            Err(error) => Err(error),
+            not_started => not_started.map(drop),
         };
         // First, so that it can give its jobs back.
         if let Some(worker) = &mut worker {
@@ -219,10 +218,8 @@ impl Plan {
                 Event::Ended(id, status) => {
                     children.remove(&id);
                     missing.push(id);
-                    let status = match status {
-                        Ok(status) => status.to_string(),
-                        Err(error) => error.to_string(),
-                    };
+                    let status =
+                        status.map_or_else(|error| error.to_string(), |end| end.to_string());
                     eprintln!("ballastd: node {id} ended ({status}):\n{}", self.tail(id));
                 }
                 Event::Respawn => {
@@ -246,7 +243,7 @@ impl Plan {
     ) -> Result<(), DaemonError> {
         let ended = tokio::select! {
             biased;
-            ended = self.stop_softly(children) => ended,
+            () = self.stop_softly(children) => true,
             _ = signals.next() => false,
             () = sleep(STOP_MAX) => false,
         };
@@ -264,12 +261,8 @@ impl Plan {
         })
     }
 
-    async fn stop_softly(&self, children: &mut BTreeMap<u32, Child>) -> bool {
-        for child in children.values() {
-            if let Some(pid) = child.id() {
-                ask_to_stop(pid);
-            }
-        }
+    async fn stop_softly(&self, children: &mut BTreeMap<u32, Child>) {
+        children.values().filter_map(Child::id).for_each(ask_to_stop);
         // Nodes that were started by hand belong to the cluster too.
         let mut by_hand = Vec::new();
         for node in self.folder.read().map_or_default(|description| description.nodes) {
@@ -289,7 +282,6 @@ impl Plan {
                 sleep(POLL).await;
             }
         }
-        true
     }
 }
 

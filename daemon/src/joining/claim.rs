@@ -4,14 +4,14 @@
 //! of `join`. So of two that do this at once, at least one hears the other.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use ballast_env::network::Address;
 use ballast_node::config::NodeConfig;
 
+use crate::address::{peer_listener, resolve};
 use crate::error::DaemonError;
 
 /// What a claim says, before a number of its own. A proxy also takes connections, and says nothing.
@@ -32,8 +32,9 @@ pub struct Claim(Option<(mpsc::Sender<()>, JoinHandle<()>)>);
 impl Claim {
     /// Fails if another node of `join` has a claim. The caller must then look for one that serves.
     pub fn take(config: &NodeConfig, number: u64) -> Result<Self, DaemonError> {
-        let own = config.own().expect("a node is in its configuration");
-        let own = sockets(config.peer_listen.as_ref().unwrap_or(&own.peer_address));
+        // The search for a node that serves reports a name that is unknown.
+        let sockets = |address| resolve(address).unwrap_or_default();
+        let own = sockets(peer_listener(config).expect("a node is in its configuration"));
         let words = format!("{WORDS} {number}");
         let claim = Self::answer(&own, words.clone());
         let claim = claim.map_err(DaemonError::system("open the `peer` port"))?;
@@ -76,15 +77,4 @@ fn said_at(address: &SocketAddr) -> std::io::Result<String> {
     stream.set_read_timeout(Some(ANSWER_MAX))?;
     stream.take(64).read_to_string(&mut said)?;
     Ok(said)
-}
-
-/// Nothing for a name that is unknown: the search for a node that serves reports that.
-fn sockets(address: &Address) -> Vec<SocketAddr> {
-    match address {
-        Address::Tcp(socket) => vec![*socket],
-        Address::Host(name, port) => {
-            (&**name, *port).to_socket_addrs().into_iter().flatten().collect()
-        }
-        Address::Unix(_) => Vec::new(),
-    }
 }

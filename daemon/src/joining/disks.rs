@@ -13,7 +13,6 @@ use ballast_node::offline::format::is_empty;
 use ballast_node::offline::join::Grant;
 use ballast_node::wipe::Holds;
 use nix::fcntl::{FallocateFlags, fallocate};
-use nix::sys::stat::{major, minor};
 use nix::sys::statvfs::statvfs;
 
 use crate::disk;
@@ -147,7 +146,7 @@ pub(super) fn is_attached(path: &Path) -> bool {
 pub(super) fn sysfs_folder(path: &Path) -> Option<PathBuf> {
     let device =
         fs::metadata(path).ok().filter(|metadata| metadata.file_type().is_block_device())?.rdev();
-    fs::canonicalize(format!("/sys/dev/block/{}:{}", major(device), minor(device))).ok()
+    disk::sysfs_link(device).canonicalize().ok()
 }
 
 /// Whether a device is one that hosts attach, a partition of one, or mapped over one.
