@@ -253,7 +253,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         // Heads are replaced by the next merge and chunks stay, so they don't share blocks.
         for is_head in [true, false] {
             let alike =
-                written.iter_mut().filter(|(_, page)| page.header().kind.is_head() == is_head);
+                written.iter_mut().filter(|(_, page, _)| page.header().kind.is_head() == is_head);
             let alike: Vec<_> = alike.collect();
             let pages = alike.iter().map(|(_, page, _)| page.bytes().clone()).collect();
             let addresses = self.io.append_pages(pages).map_err(MapError::WritePage)?;
