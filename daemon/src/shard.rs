@@ -134,7 +134,7 @@ impl Shard {
 
 /// Runs `main` on the calling thread, for work on a pool whose node does not run.
 pub fn run_here<T>(main: impl AsyncFnOnce(Env) -> T) -> Result<T, DaemonError> {
-    LinuxShard::run(main).map_err(DaemonError::system("start a shard"))
+    LinuxShard::run(|env| main(env)).map_err(DaemonError::system("start a shard"))
 }
 
 /// Starts a shard's thread, which starts its node once `node_id` is known.
