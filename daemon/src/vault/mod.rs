@@ -155,6 +155,7 @@ mod tests {
         BasicConstraints, Certificate, CertificateParams, CustomExtension, DnType,
         ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType, date_time_ymd,
     };
+    use rustls::crypto::aws_lc_rs::default_provider;
     use rustls::crypto::aws_lc_rs::sign::any_supported_type;
     use rustls::pki_types::PrivateKeyDer;
     use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -230,7 +231,9 @@ mod tests {
         for version in [&TLS12, &TLS13] {
             let key = any_supported_type(&PrivateKeyDer::Pkcs8(key.serialize_der().into()));
             let pair = CertifiedKey::new(vec![shown.der().clone()], key.unwrap());
-            let config = ServerConfig::builder_with_protocol_versions(&[version])
+            let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+                .with_protocol_versions(&[version])
+                .unwrap()
                 .with_no_client_auth()
                 .with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
             let (answer, request) = ask(Some((config, trusted)), &head, KEY_ANSWER);
