@@ -3,7 +3,6 @@
 //! A shard's node never leaves its thread: other threads send it closures and get the results over
 //! a channel. If shard 0 ends, the process ends; any other shard ends alone.
 
-use std::future::Future;
 use std::sync::Arc;
 
 use ballast_block::{NodeId, ShardId};
@@ -12,9 +11,7 @@ use ballast_control::server::{Job, ShardDown};
 use ballast_env::Env;
 use ballast_env::linux::LinuxShard;
 use ballast_node::config::NodeConfig;
-
 use ballast_node::shards::ShardWiring;
-
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::DaemonError;
@@ -22,12 +19,10 @@ use crate::error::DaemonError;
 /// Jobs in a shard's queue. Further callers wait for a slot.
 const SHARD_JOBS_MAX: usize = 64;
 
-/// A shard's state.
 #[derive(Clone, Debug)]
 pub enum Condition {
     /// Opening its pool, or waiting for the node's id or for shard 0.
     Starting,
-    /// It answers.
     Serving,
     /// It is stopping on request.
     Stopping,
@@ -47,17 +42,14 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// The shard's number.
     pub fn id(&self) -> ShardId {
         self.id
     }
 
-    /// The shard's current state.
     pub fn condition(&self) -> Condition {
         self.condition.borrow().clone()
     }
 
-    /// Whether it serves.
     pub fn is_serving(&self) -> bool {
         matches!(*self.condition.borrow(), Condition::Serving)
     }
@@ -72,10 +64,16 @@ impl Shard {
     }
 
     /// Waits for a state that satisfies `wanted`; `None` if the thread exits without reporting one.
-    pub async fn wait_for(&self, wanted: impl Fn(&Condition) -> bool) -> Option<Condition> {
+    async fn wait_for(&self, wanted: impl Fn(&Condition) -> bool) -> Option<Condition> {
         let mut condition = self.condition.clone();
         let found = condition.wait_for(|now| wanted(now)).await;
         found.ok().map(|condition| condition.clone())
+    }
+
+    /// Waits until the shard's start is over. Returns whether the shard serves.
+    pub async fn until_started(&self) -> bool {
+        let started = self.wait_for(|now| !matches!(now, Condition::Starting)).await;
+        matches!(started, Some(Condition::Serving))
     }
 
     /// Waits until the shard has ended. Returns the error, unless it stopped on request.
@@ -134,10 +132,12 @@ impl Shard {
     }
 }
 
+/// Runs `main` on the calling thread, for work on a pool whose node does not run.
+pub fn run_here<T>(main: impl AsyncFnOnce(Env) -> T) -> Result<T, DaemonError> {
+    LinuxShard::run(|env| main(env)).map_err(DaemonError::system("start a shard"))
+}
+
 /// Starts a shard's thread, which starts its node once `node_id` is known.
-///
-/// # Errors
-/// When the thread can't be spawned.
 pub fn start(
     config: NodeConfig,
     wiring: ShardWiring,
@@ -152,14 +152,10 @@ pub fn start(
     let main = move || {
         let _recorder = metrics::set_default_local_recorder(&recorder);
         let shard_run = ShardRun { queue, tell: tell.clone(), stopping, overcommit_percent };
-        let ran = LinuxShard::run(|env| shard_run.run(env, config, wiring, node_id));
-        let last = match ran {
-            Ok(Ok(())) => Condition::Stopped,
-            Ok(Err(error)) => Condition::Ended(Arc::new(error)),
-            Err(problem) => {
-                let error = DaemonError::System { action: "start a shard", problem };
-                Condition::Ended(Arc::new(error))
-            }
+        let ran = run_here(async |env| shard_run.run(env, config, wiring, node_id).await);
+        let last = match ran.flatten() {
+            Ok(()) => Condition::Stopped,
+            Err(error) => Condition::Ended(Arc::new(error)),
         };
         tell.send_if_modified(|now| {
             let is_news = !matches!(now, Condition::Ended(_));

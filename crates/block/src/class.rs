@@ -1,5 +1,3 @@
-//! The kinds of disks that a volume can ask for.
-
 use std::fmt;
 use std::str::FromStr;
 
@@ -16,7 +14,6 @@ pub enum DiskClass {
     Hdd,
 }
 
-/// A word that names no [`DiskClass`].
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("{0:?} is no class of disks: use nvme, ssd or hdd")]
 pub struct DiskClassUnknown(String);
@@ -37,7 +34,7 @@ impl FromStr for DiskClass {
 
     fn from_str(word: &str) -> Result<Self, DiskClassUnknown> {
         let mut all = [Self::Nvme, Self::Ssd, Self::Hdd].into_iter();
-        let found = all.find(|it| it.name().eq_ignore_ascii_case(word));
+        let found = all.find(|class| class.name().eq_ignore_ascii_case(word));
         found.ok_or_else(|| DiskClassUnknown(word.chars().take(64).collect()))
     }
 }

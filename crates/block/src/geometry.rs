@@ -7,7 +7,6 @@ use thiserror::Error;
 /// The unit of the extent map and of every checksum: 4 KiB, in bytes.
 pub const BLOCK_SIZE: usize = 4096;
 
-/// `BLOCK_SIZE` as a 64-bit number, for offsets.
 pub const BLOCK_SIZE_U64: u64 = BLOCK_SIZE as u64;
 
 /// A range of whole blocks of a volume.
@@ -20,7 +19,6 @@ pub struct BlockRange {
 }
 
 impl BlockRange {
-    /// `count` blocks from `start`.
     pub fn new(start: u64, count: u32) -> Self {
         Self { start, count }
     }
@@ -56,7 +54,6 @@ pub struct ByteRange {
     pub length: u64,
 }
 
-/// A byte range that does not fit the volume.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 #[error("range of {length} bytes at {offset} is outside the volume of {size} bytes")]
 pub struct RangeOutsideVolume {
@@ -69,7 +66,6 @@ pub struct RangeOutsideVolume {
 }
 
 impl ByteRange {
-    /// `length` bytes from `offset`.
     pub fn new(offset: u64, length: u64) -> Self {
         Self { offset, length }
     }
@@ -98,14 +94,6 @@ impl ByteRange {
         BlockRange::new(first, count)
     }
 
-    /// The whole blocks inside it (may be none).
-    pub fn inner_blocks(&self) -> BlockRange {
-        let first = self.offset.div_ceil(BLOCK_SIZE_U64);
-        let end = self.end() / BLOCK_SIZE_U64;
-        let count = u32::try_from(end.saturating_sub(first)).expect("range length was checked");
-        BlockRange::new(first, count)
-    }
-
     /// Checks that the range lies in a volume of `size` bytes.
     ///
     /// # Errors
@@ -123,11 +111,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn covering_and_inner_blocks() {
+    fn covering_blocks() {
         let range = ByteRange::new(4095, 4098);
         assert_eq!(range.covering_blocks(), BlockRange::new(0, 3));
-        assert_eq!(range.inner_blocks(), BlockRange::new(1, 1));
-        assert_eq!(ByteRange::new(1, 100).inner_blocks().count, 0);
         assert_eq!(ByteRange::new(8192, 0).covering_blocks().count, 0);
     }
 

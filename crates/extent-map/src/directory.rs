@@ -33,7 +33,6 @@ pub(crate) struct Slot {
     pub at: PageAddress,
     /// When the versions of a chunk were replaced.
     pub label: Label,
-    /// The page, if it is in memory.
     pub page: Option<Rc<Page>>,
 }
 
@@ -93,7 +92,6 @@ impl Slots {
     }
 }
 
-/// What the directory knows of a range.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Range {
     /// The head, then chunks, oldest first.
@@ -309,7 +307,8 @@ pub(crate) fn decode_leaf(
 fn decode_slot(rest: &mut &[u8], labelled: bool) -> Result<Slot, &'static str> {
     let entry = rest.split_off(..SLOT_ENTRY).ok_or("length")?;
     let kind = PageKind::from_byte(entry[0]);
-    let kind = kind.filter(|it| it.is_head() || *it == PageKind::Chunk).ok_or("directory entry")?;
+    let kind =
+        kind.filter(|kind| kind.is_head() || *kind == PageKind::Chunk).ok_or("directory entry")?;
     let at = PageAddress { offset: get::<7>(entry, 6), length: get32::<4>(entry, 13) };
     check_branch(get32::<3>(entry, 3), kind.branch())?;
     let (first, last, crc) = (entry[1], entry[2], get32::<4>(entry, 17));

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ballast_block::key::DEFAULT_KEY;
+use ballast_block::limits::UNIX_PATH_BYTES_MAX;
 use ballast_block::{ClusterId, ShardId};
 use ballast_secure::at_rest::write_new_key;
 use ballast_secure::{Authority, CertificateError, Identity, Key, Order, Role};
@@ -27,9 +28,6 @@ use crate::pool::{self, Making};
 use crate::process::wall_ms;
 use crate::settings::Settings;
 use crate::size::Size;
-
-/// The longest Unix socket path, in bytes: `sun_path` of unix(7), less the terminating NUL.
-const SOCKET_PATH_MAX: usize = 107;
 
 /// `dev.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -75,7 +73,6 @@ pub struct NodeDescription {
 }
 
 impl NodeDescription {
-    /// How many of its pools were made.
     fn pools_made(&self) -> u32 {
         u32::from(self.pool.is_some()) + self.further_pools.len() as u32
     }
@@ -113,7 +110,6 @@ pub struct Folder {
     path: PathBuf,
 }
 
-/// Random bytes of the kernel.
 pub fn random_bytes<const N: usize>() -> Result<[u8; N], DaemonError> {
     use std::io::Read;
     let mut bytes = [0; N];
@@ -124,10 +120,7 @@ pub fn random_bytes<const N: usize>() -> Result<[u8; N], DaemonError> {
 }
 
 impl Folder {
-    /// The cluster in `path`; `None` if there is nothing at all.
-    ///
-    /// # Errors
-    /// When something else is there.
+    /// The cluster in `path`; `None` if there is nothing at all, and an error for anything else.
     pub fn find(path: &Path) -> Result<Option<Self>, DaemonError> {
         let entries = match fs::read_dir(path) {
             Ok(entries) => entries,
@@ -166,7 +159,7 @@ impl Folder {
         let ports = ports::pick(nodes as usize * 5)?;
         let nodes = (1..=nodes).zip(ports.as_chunks::<5>().0).map(|(id, ports)| {
             let socket = folder.node_path(id).join("nbd.sock");
-            let fits = socket.as_os_str().len() <= SOCKET_PATH_MAX;
+            let fits = socket.as_os_str().len() <= UNIX_PATH_BYTES_MAX;
             let url = || format!("nbd+unix:///VOLUME?socket={}", socket.display());
             NodeDescription {
                 id,
@@ -231,7 +224,6 @@ impl Folder {
         Ok(pool::format_new_file(config, shard, making)?.to_string())
     }
 
-    /// A node's settings.
     pub fn settings(&self, id: u32) -> Result<Settings, DaemonError> {
         Ok(Settings::load(&self.config_path(id), &Overrides::default())?)
     }
@@ -286,9 +278,6 @@ impl Folder {
     }
 
     /// Takes the lock of the process that runs the whole cluster.
-    ///
-    /// # Errors
-    /// When another process holds it.
     pub fn lock_cluster(&self) -> Result<Held, DaemonError> {
         let held = try_lock(&self.path.join("cluster.lock"))?;
         held.ok_or_else(|| {

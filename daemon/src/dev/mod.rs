@@ -53,10 +53,7 @@ impl FromStr for WantedVolume {
     }
 }
 
-/// Runs the cluster until a signal ends it.
-///
-/// # Errors
-/// [`DaemonError`]; nothing is written when the arguments are wrong.
+/// Runs the cluster until a signal ends it. Writes nothing if the arguments are wrong.
 pub fn run(arguments: &DevArguments) -> Result<(), DaemonError> {
     let volumes = check(arguments)?;
     crate::logging::start(&Log { format: LogFormat::Text, level: "warn".into() });
@@ -109,11 +106,7 @@ pub fn run(arguments: &DevArguments) -> Result<(), DaemonError> {
         is_new,
         worker,
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(DaemonError::system("start the runtime"))?;
-    runtime.block_on(plan.run())
+    crate::run::block_on(plan.run())
 }
 
 fn check(arguments: &DevArguments) -> Result<Vec<WantedVolume>, DaemonError> {

@@ -9,11 +9,10 @@ use ballast_block::NodeId;
 use ballast_block::show::show_size;
 use ballast_env::linux::LinuxShard;
 use ballast_node::config::NodeConfig;
-use ballast_node::offline::format::{check_format, is_empty};
+use ballast_node::offline::format::is_empty;
 use ballast_node::offline::join::Grant;
 use ballast_node::wipe::Holds;
 use nix::fcntl::{FallocateFlags, fallocate};
-use nix::sys::stat::{major, minor};
 use nix::sys::statvfs::statvfs;
 
 use crate::disk;
@@ -71,8 +70,7 @@ pub fn check_is_empty(settings: &Settings, shard: usize) -> Result<(), DaemonErr
         }
     }
     pool::check_is_durable(settings, path)?;
-    let checked = LinuxShard::run(async |env| check_format(&env, config, create, false).await);
-    Ok(checked.map_err(DaemonError::system("start a shard"))??)
+    pool::check(config, Making { create, ..Making::default() })
 }
 
 /// Enlarges the pool files that are under their entries' `size`. One that can't be keeps serving.
@@ -148,7 +146,7 @@ pub(super) fn is_attached(path: &Path) -> bool {
 pub(super) fn sysfs_folder(path: &Path) -> Option<PathBuf> {
     let device =
         fs::metadata(path).ok().filter(|metadata| metadata.file_type().is_block_device())?.rdev();
-    fs::canonicalize(format!("/sys/dev/block/{}:{}", major(device), minor(device))).ok()
+    disk::sysfs_link(device).canonicalize().ok()
 }
 
 /// Whether a device is one that hosts attach, a partition of one, or mapped over one.
