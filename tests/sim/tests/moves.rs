@@ -89,6 +89,14 @@ async fn ask(scene: &Scene, wish: Wish, with_source: bool) -> Result<Volume, Err
         .await
 }
 
+/// For a volume with a replica that can't be read, which would fail the verification.
+async fn reduce_unverified(scene: &Scene, count: u32) {
+    let (id, wish) = (volume(scene).id, Wish::Count(count));
+    let reduce =
+        async move |node: Node| node.control().change_replicas(id, wish, false, true).await;
+    assert!(scene.ask(N5, reduce).await.expect("it may change").part.change().is_some());
+}
+
 async fn cancel(scene: &Scene) -> Result<Volume, Error> {
     let id = volume(scene).id;
     scene.ask(N5, async move |node: Node| node.control().cancel_change(id).await).await
@@ -350,7 +358,7 @@ fn a_dropped_replica_stays_if_it_is_the_last_copy() {
     holds(3, async |scene: Scene| {
         let old = scene.replica(N3);
         scene.machine(N3).crash(Crash::PowerLoss);
-        begin(&scene, Wish::Count(1)).await;
+        reduce_unverified(&scene, 1).await;
         scene.until("one is left", || stage(&scene).is_none()).await;
         let only = NodeId(nodes(&scene)[0]);
         let pool = scene.node(only).pool().id();
@@ -412,12 +420,10 @@ async fn a_leader_has_an_old_state(scene: Scene) {
     // The replicas of the writer, of the leader, and the oldest stay.
     let stale = if head == N1 { N2 } else { N1 };
     let gone = if head == N4 { N3 } else { N4 };
-    let (id, dropped) = (volume(&scene).id, scene.replica(gone));
+    let dropped = scene.replica(gone);
     scene.move_leader(if head == N5 { N2 } else { N5 }).await;
     scene.set_cut(&[(head.0, stale.0), (head.0, gone.0)], true);
-    let reduce =
-        async move |it: Node| it.control().change_replicas(id, Wish::Count(3), false, false).await;
-    scene.ask(N5, reduce).await.expect("it may change");
+    reduce_unverified(&scene, 3).await;
     scene.until("it has three", || nodes(&scene) == [1, 2, 5]).await;
     let heir = scene.replica(stale);
     let leader = scene.leader().expect("it has switched");
