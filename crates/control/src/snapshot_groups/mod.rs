@@ -395,10 +395,21 @@ impl Controller for OwedGroups {
         let is_owed = |schedule: &Schedule| {
             schedule.revision == revision && schedule.owes_group() && control.leads_cluster()
         };
-        let schedule = control.state().backups().schedules().get(&name).cloned().filter(is_owed);
-        match schedule {
-            Some(schedule) if !take_owed(control, &schedule).await => Requeue::Retry,
-            _ => Requeue::Done,
+        let owed = || control.state().backups().schedules().get(&name).cloned().filter(is_owed);
+        let Some(schedule) = owed() else { return Requeue::Done };
+        let until_not_owed = async {
+            while owed().is_some() {
+                control.env.sleep(ROUND).await;
+            }
+        };
+        // Each further attempt would hold hosts' writes for a group that nobody wants. The holds of
+        // a dropped attempt time out, and `PendingGroups` deletes its group.
+        tokio::select! {
+            biased;
+            () = until_not_owed => Requeue::Done,
+            is_taken = take_owed(control, &schedule) => {
+                if is_taken { Requeue::Done } else { Requeue::Retry }
+            }
         }
     }
 }
