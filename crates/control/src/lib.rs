@@ -11,11 +11,11 @@
 //! | [`server`] | roles, audit lines, and the way from a listener to the shards |
 //! | `status` | the reasons of `ballastctl status` |
 //! | `report` | the cluster's state with the nodes' reports, which the views are made from |
-//! | [`control`] | a shard's access to the cluster: lookups, proposals, waits |
+//! | `control` | a shard's access to the cluster: lookups, proposals, waits |
 
 pub mod backups;
 pub mod changed_blocks;
-pub mod control;
+mod control;
 pub mod error;
 mod events;
 #[cfg(test)]
@@ -53,7 +53,7 @@ use ballast_node::shards::ShardWiring;
 use crate::error::Result;
 use crate::server::{Process, Route, Routed};
 
-pub use crate::control::{Control, Node};
+pub use crate::control::{Control, Node, READY_MAX};
 pub use crate::server::Server;
 
 macro_rules! routes {

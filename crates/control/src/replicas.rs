@@ -394,7 +394,7 @@ impl Control {
     }
 }
 
-/// Ends the stage [`Stage::Verifying`] of each change, on the cluster group's leader. Every node
+/// Ends the stage `Verifying` of each change, on the cluster group's leader. Every node
 /// notes how long the stage lasts, because any of them may run the planner.
 pub(crate) struct Verifications(pub(crate) Rc<Control>);
 

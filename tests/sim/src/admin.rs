@@ -15,7 +15,7 @@ use ballast_block::{Epoch, NodeId, PoolId, ReplicaId, ShardId};
 use ballast_cluster::health::AbandonError;
 use ballast_cluster::{Error, Lease, LeaseMode, LeaseOwner, Volume};
 use ballast_control::Control;
-use ballast_control::control::READY_MAX;
+use ballast_control::READY_MAX;
 use ballast_control::server::{Job, Origin, Process, ShardDown};
 use ballast_node::repair::Verified;
 use ballast_node::security::Caller;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ballast_block::{BlockRange, NodeId};
 use ballast_cluster::limits::POOL_PARTNERS_MAX;
 use ballast_control::Node;
-use ballast_control::control::READY_MAX;
+use ballast_control::READY_MAX;
 use ballast_node::groups::Cover;
 use futures_util::future::join_all;
 

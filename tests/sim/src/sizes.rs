@@ -9,7 +9,7 @@ use ballast_cluster::Error;
 use ballast_cluster::Volume;
 use ballast_cluster::planner::Patience;
 use ballast_control::Node;
-use ballast_control::control::READY_MAX;
+use ballast_control::READY_MAX;
 use ballast_node::Reads;
 use ballast_node::config::{SLEEP_AFTER, VOTER_PATIENCE};
 use ballast_node::limits::{GROUP_RETENTION_BYTES_MAX, MOVE_RATE, NO_SPACE_SECONDS_MAX};

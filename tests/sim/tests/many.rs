@@ -1,7 +1,7 @@
 //! Scripts for nodes with more volumes than may be awake at a time.
 
 use ballast_block::{BlockRange, GroupId, NodeId};
-use ballast_control::control::READY_MAX;
+use ballast_control::READY_MAX;
 use ballast_env::knobs::Knob;
 use ballast_sim::admin::volume_near;
 use ballast_sim::ballast::Sizes;

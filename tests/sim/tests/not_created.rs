@@ -8,7 +8,7 @@ use ballast_cluster::planner::changes::Wish;
 use ballast_cluster::replicas::Cause;
 use ballast_cluster::{ReplicaState, Volume, pools};
 use ballast_control::Node;
-use ballast_control::control::READY_MAX;
+use ballast_control::READY_MAX;
 use ballast_control::error::RequestError;
 use ballast_raft_store::pool::ReplicaDescriptor;
 use ballast_sim::admin::volume_near;

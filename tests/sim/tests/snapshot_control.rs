@@ -9,7 +9,7 @@ use ballast_block::{BlockRange, NodeId, ShardId};
 use ballast_cluster::Error;
 use ballast_cluster::health::Role;
 use ballast_cluster::{Snapshot, SnapshotPhase, Volume};
-use ballast_control::control::READY_MAX;
+use ballast_control::READY_MAX;
 use ballast_control::error::LookupError;
 use ballast_control::snapshots::SnapshotCallError;
 use ballast_sim::admin::CloneSource;

@@ -3,7 +3,7 @@
 
 mod state_room;
 pub(crate) mod trash_clock;
-pub mod workers;
+pub(crate) mod workers;
 
 use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,9 +19,16 @@ use ballast_cluster::replicas::Cause;
 use ballast_cluster::{ClusterState, Command, Reply, Snapshot, Volume, VolumePhase};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
+use ballast_node::admin::Admin;
+use ballast_node::cluster_group::ClusterGroup;
 use ballast_node::config::NodeConfig;
-use ballast_node::groups::Cover;
+use ballast_node::context::ShardContext;
+use ballast_node::groups::{Cover, Groups};
+use ballast_node::hosts::Hosts;
 use ballast_node::modules::Modules;
+use ballast_node::peers::links::Links;
+use ballast_node::repair::Repair;
+use ballast_node::upkeep::Upkeep;
 use uuid::Uuid;
 
 use crate::control::state_room::StateRoom;
@@ -41,7 +48,7 @@ pub struct Node {
 
 impl Node {
     pub(crate) fn new(node: ballast_node::node::Node, overcommit_percent: Option<u64>) -> Self {
-        let control = Rc::new(Control::new(node.modules().clone(), overcommit_percent));
+        let control = Rc::new(Control::new(node.modules(), overcommit_percent));
         Self { node, control }
     }
 
@@ -51,9 +58,9 @@ impl Node {
 
     /// The same shard, but its proposals change only a copy of the cluster's state.
     pub(crate) fn for_preview(&self) -> Self {
-        let Control { modules, overcommit_percent, .. } = &*self.control;
         let preview = Some(RefCell::new(self.control.state().clone()));
-        let control = Control { preview, ..Control::new(modules.clone(), *overcommit_percent) };
+        let percent = self.control.overcommit_percent;
+        let control = Control { preview, ..Control::new(self.node.modules(), percent) };
         Self { node: self.node.clone(), control: Rc::new(control) }
     }
 }
@@ -68,7 +75,15 @@ impl Deref for Node {
 
 /// The control plane of one shard. Each feature adds the methods of its operations.
 pub struct Control {
-    modules: Rc<Modules>,
+    /// Private, so that no feature can read or propose past a preview's copy of the state.
+    cluster: Rc<ClusterGroup>,
+    upkeep: Rc<Upkeep>,
+    pub(crate) admin: Rc<Admin>,
+    pub(crate) groups: Rc<Groups>,
+    pub(crate) hosts: Rc<Hosts>,
+    pub(crate) repair: Rc<Repair>,
+    pub(crate) links: Rc<Links>,
+    pub(crate) context: ShardContext,
     pub(crate) env: Env,
     pub(crate) config: Rc<NodeConfig>,
     /// The limit on provisioned volume size, in percent of pool capacity; `None` for no limit.
@@ -86,20 +101,19 @@ pub struct Control {
     pub(crate) verify_again_at: RefCell<BTreeMap<VolumeId, Instant>>,
 }
 
-impl Deref for Control {
-    type Target = Modules;
-
-    fn deref(&self) -> &Modules {
-        &self.modules
-    }
-}
-
 impl Control {
-    fn new(modules: Rc<Modules>, overcommit_percent: Option<u64>) -> Self {
+    fn new(modules: &Modules, overcommit_percent: Option<u64>) -> Self {
         Self {
+            cluster: modules.cluster.clone(),
+            upkeep: modules.upkeep.clone(),
+            admin: modules.admin.clone(),
+            groups: modules.groups.clone(),
+            hosts: modules.hosts.clone(),
+            repair: modules.repair.clone(),
+            links: modules.links.clone(),
+            context: modules.context.clone(),
             env: modules.context.env.clone(),
             config: modules.context.config.clone(),
-            modules,
             overcommit_percent,
             preview: None,
             state_room: Default::default(),
