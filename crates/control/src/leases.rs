@@ -14,7 +14,6 @@ use ballast_cluster::{
 use ballast_env::planted::PlantedBug;
 use ballast_node::content::{Author, Content};
 use ballast_node::groups::ContentReply;
-
 use ballast_node::security::Caller;
 use ballast_secure::Role;
 
@@ -25,8 +24,6 @@ use crate::volumes::api_lease;
 
 /// Longest wait until this node knows what the cluster group has decided.
 const HEARD_MAX: Duration = Duration::from_secs(3);
-
-const POLL: Duration = Duration::from_millis(5);
 
 /// Longest wait for the volume's group to commit the end of a lease. Timing out is safe: the group
 /// can install a later lease only together with the end of this one.
@@ -304,20 +301,12 @@ impl Control {
     /// Waits until this shard's cluster state has the size and leases of `volume`. The caller may
     /// have learned them from a shard or node that is further ahead.
     async fn hear_of(&self, volume: &Volume) -> Result<()> {
-        let env = &self.env;
-        let end = env.now().after(HEARD_MAX);
         let is_heard = |known: &Volume| {
             known.lease_revision >= volume.lease_revision && known.size_bytes >= volume.size_bytes
         };
-        loop {
-            if self.state().volume(volume.id).is_some_and(is_heard) {
-                return Ok(());
-            }
-            if env.now() >= end {
-                return Err(RequestError::NotHeard(volume.name.clone()).into());
-            }
-            env.sleep(POLL).await;
-        }
+        self.until(HEARD_MAX, |state| state.volume(volume.id).is_some_and(is_heard))
+            .await
+            .ok_or_else(|| RequestError::NotHeard(volume.name.clone()).into())
     }
 }
 

@@ -22,8 +22,8 @@ use ballast_node::controller::{Controller, Requeue, Schedule};
 use ballast_node::groups::Cover;
 use ballast_secure::Role;
 
-use crate::control::{Control, find_node, given};
-use crate::error::{Result, volume_unknown};
+use crate::control::{Control, find_any_volume, given, optional_node};
+use crate::error::Result;
 use crate::events::Recorder;
 use crate::pools::find_pool;
 use crate::report::StatusReport;
@@ -67,7 +67,7 @@ pub(crate) fn plan_for(
     mut seen: StatusReport,
     request: &api::GetPlanRequest,
 ) -> Result<api::GetPlanResponse> {
-    let drained = given(&request.drain_of).map(|name| find_node(&seen.state, name)).transpose()?;
+    let drained = optional_node(&seen.state, &request.drain_of)?;
     let retired = drained.zip(request.pool_id.as_ref());
     let retired = retired.map(|(node, id)| find_pool(&seen.state, node, id)).transpose()?;
     let retire =
@@ -83,7 +83,7 @@ pub(crate) fn plan_for(
     let pool = retired.and_then(|id| seen.state.pool(id));
     moves.retain(|planned| pool.is_none_or(|pool| planned.concerns(&seen.state, pool)));
     if let Some(name) = given(&request.volume) {
-        let own = seen.state.find_any_volume(name).ok_or_else(|| volume_unknown(name))?;
+        let own = find_any_volume(&seen.state, name)?;
         let chain = || std::iter::successors(Some(own), |volume| source_of(&seen.state, volume));
         moves.retain(|one| chain().any(|volume| volume.id == one.volume));
     }

@@ -11,7 +11,7 @@ use ballast_cluster::{ClusterState, Coded, Command, Pool, PoolState, Reply};
 use ballast_node::offline::format::disk_for;
 use ballast_secure::Role;
 
-use crate::control::{Control, find_node, given};
+use crate::control::{Control, find_node, optional_node};
 use crate::error::{LookupError, Result, invalid};
 use crate::report::{StatusReport, count};
 use crate::server::{ADMINS, Audit, Context, Handler, Needs, READERS};
@@ -28,8 +28,7 @@ impl Handler for rpc::ListPools {
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
         let list = move |report: StatusReport| {
-            let node =
-                given(&request.node).map(|name| find_node(&report.state, name)).transpose()?;
+            let node = optional_node(&report.state, &request.node)?;
             Ok(api::ListPoolsResponse { pools: report.pools(node) })
         };
         cx.study(list).await?

@@ -10,8 +10,7 @@ use std::time::Duration;
 use ballast_api::v1::change_replicas_request::Wish as Asked;
 use ballast_api::{rpc, v1 as api};
 use ballast_block::VolumeId;
-use ballast_cluster::health::Role as RaftRole;
-use ballast_cluster::health::{Observation, check_replicas};
+use ballast_cluster::health::{Observation, Role as RaftRole, check_replicas};
 use ballast_cluster::planner::VERIFICATIONS_MAX;
 use ballast_cluster::planner::changes::{self, Observed, Wish};
 use ballast_cluster::replicas::{
@@ -25,8 +24,8 @@ use ballast_node::controller::{Controller, Requeue, SAFETY_PASS, Schedule};
 use ballast_node::groups::{Cover, ReplicaReportV1};
 use ballast_secure::Role;
 
-use crate::control::{Control, READY_MAX, find_node, given};
-use crate::error::{LookupError, Result, invalid, volume_unknown};
+use crate::control::{Control, READY_MAX, find_any_volume, find_node, given, optional_node};
+use crate::error::{LookupError, Result, invalid};
 use crate::events::Recorder;
 use crate::report::StatusReport;
 use crate::server::{Audit, CONTROLLERS, Context, Handler, Needs, READERS};
@@ -69,10 +68,8 @@ impl Handler for rpc::ListReplicas {
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
         let list = move |report: StatusReport| {
-            let node =
-                given(&request.node).map(|name| find_node(&report.state, name)).transpose()?;
-            let find =
-                |name| report.state.find_any_volume(name).ok_or_else(|| volume_unknown(name));
+            let node = optional_node(&report.state, &request.node)?;
+            let find = |name| find_any_volume(&report.state, name);
             let volume = given(&request.volume).map(find).transpose()?;
             let wanted = report.state.replicas().filter(|replica| {
                 node.is_none_or(|node| node == replica.node)
@@ -162,7 +159,7 @@ async fn until_planned(cx: &Context, volume: Volume) -> Result<Volume> {
 
 fn move_wish(state: &ClusterState, volume: &Volume, asked: &api::ReplicaMove) -> Result<Wish> {
     let Some(pool) = given(&asked.to_pool) else {
-        let to = given(&asked.to_node).map(|name| find_node(state, name)).transpose()?;
+        let to = optional_node(state, &asked.to_node)?;
         return Ok(Wish::Move { from: find_node(state, &asked.from_node)?, to });
     };
     let from = find_node(state, &asked.from_node)?;

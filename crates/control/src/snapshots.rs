@@ -22,7 +22,9 @@ use ballast_secure::Role;
 use futures_util::future::join_all;
 use uuid::Uuid;
 
-use crate::control::{Control, READY_MAX, find_snapshot, is_named, optional_request_id};
+use crate::control::{
+    Control, READY_MAX, find_snapshot, find_volume, is_named, optional_request_id, page_length,
+};
 use crate::error::{
     LookupError, RequestError, Result, invalid_page_token, snapshot_unknown, unless, volume_unknown,
 };
@@ -37,10 +39,7 @@ pub(crate) const DELETE_MAX: Duration = Duration::from_secs(3);
 /// state. Later its caller may have given up, and released the lease.
 const ASK_AGAIN_MAX: Duration = Duration::from_secs(1);
 
-/// The most snapshots in one page, and the most clones and leases before its last snapshot. Keeps a
-/// reply well under 4 MiB, the message limit of most clients.
-const PAGE_MAX: usize = 1000;
-
+/// The most clones and leases before the last snapshot of a page.
 const PAGE_NAMES_MAX: usize = 4000;
 
 /// Longest wait for the space of a volume's snapshots. The answer is useful without it.
@@ -192,12 +191,8 @@ fn page(
         snapshots.sort_by_key(|snapshot| place(volume, snapshot));
         snapshots.into_iter().map(move |snapshot| (volume, snapshot))
     });
-    let wanted = match request.page_size as usize {
-        0 => PAGE_MAX,
-        size => size.min(PAGE_MAX),
-    };
     let (mut page, mut names) = (Vec::new(), 0);
-    while page.len() < wanted
+    while page.len() < page_length(request.page_size)
         && names < PAGE_NAMES_MAX
         && let Some((volume, snapshot)) = rest.next()
     {
@@ -341,7 +336,7 @@ impl Control {
         match self.state().snapshot(asked.id).filter(|(_, snapshot)| snapshot.is_listed()) {
             Some((_, snapshot)) if snapshot.is_readable() => Ok(snapshot.clone()),
             Some(_) => Err(SnapshotError::SnapshotLost { name: asked.name }.into()),
-            None => Err(LookupError::SnapshotNotFound(asked.name).into()),
+            None => Err(snapshot_unknown(&asked.name)),
         }
     }
 
@@ -441,8 +436,7 @@ impl Control {
             profile,
             ..
         } = new;
-        let (size_bytes, wait_max) =
-            (Some(size_bytes).filter(|&bytes| bytes != 0), end.since(self.env.now()) / 2);
+        let wait_max = end.since(self.env.now()) / 2;
         let source = self.look_up(|state| source_to_clone(state, source, &name)).await?;
         if self.state().volume_by_name(&name).is_none() {
             self.check_state_room()?;
@@ -456,7 +450,7 @@ impl Control {
             name,
             source,
             random: SnapshotId::from_random(self.env.random_16()),
-            size_bytes,
+            size_bytes: Some(size_bytes).filter(|&bytes| bytes != 0),
             replicas,
             created_at_ms: self.env.wall_ms(),
             preferred,
@@ -503,7 +497,7 @@ impl Control {
     /// headless, and this node need not have a replica. Call it on the volume's shard.
     pub async fn snapshot_bytes(&self, volume: VolumeId) -> Result<BTreeMap<SnapshotId, u64>> {
         let known = self.state().volume(volume).cloned();
-        let known = known.ok_or_else(|| LookupError::VolumeNotFound(volume.to_string()))?;
+        let known = known.ok_or_else(|| volume_unknown(&volume.to_string()))?;
         if known.snapshots.is_empty() {
             return Ok(BTreeMap::new());
         }
@@ -536,8 +530,7 @@ fn source_to_clone(state: &ClusterState, asked: &NamedSource, name: &str) -> Res
             find_snapshot(state, asked).map(|(_, snapshot)| Source::Snapshot(snapshot.id))
         }
         NamedSource::Volume(asked) => {
-            let found = state.find_volume(asked).map(|volume| Source::Volume(volume.id));
-            found.ok_or_else(|| volume_unknown(asked))
+            find_volume(state, asked).map(|volume| Source::Volume(volume.id))
         }
     };
     found.or_else(|unknown| {

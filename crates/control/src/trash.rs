@@ -34,10 +34,10 @@ impl Handler for rpc::ListTrash {
     const NEEDS: Needs = Needs::Joined;
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
-        let (report, left) = (cx.report(Cover::All).await, cx.trash_seconds_left());
+        let report = cx.report(Cover::All).await;
+        let left = uncounted(cx).into_iter().map(|(time, left)| (time.volume.to_string(), left));
+        let left = BTreeMap::from_iter(left);
         let list = move || {
-            let left =
-                BTreeMap::from_iter(left.into_iter().map(|(id, left)| (id.to_string(), left)));
             let page = page(&report, &request, |volume| volume.trashed.is_some())?;
             let one = |trashed: api::Volume| {
                 Some(api::TrashedVolume {
@@ -123,7 +123,7 @@ impl Control {
     }
 
     /// Deletes a volume in the trash for good. Returns its id, if there was one and it is gone.
-    pub async fn purge_volume(&self, name_or_id: &str) -> Result<Option<VolumeId>> {
+    pub(crate) async fn purge_volume(&self, name_or_id: &str) -> Result<Option<VolumeId>> {
         self.read_barrier().await?;
         let found = trash::find(&self.state(), name_or_id)
             .map(|(volume, trashed)| (volume.id, trashed.deleted_at));
@@ -132,11 +132,6 @@ impl Control {
         };
         self.decide(Command::Trash(TrashCommand::Purge { volume, deleted_at })).await?;
         Ok(trash::is_purged(&self.state(), volume).then_some(volume))
-    }
-
-    /// How many seconds each volume in the trash has left. Ask shard 0.
-    pub fn trash_seconds_left(&self) -> BTreeMap<VolumeId, u64> {
-        uncounted(self).into_iter().map(|(elapsed, left)| (elapsed.volume, left)).collect()
     }
 }
 

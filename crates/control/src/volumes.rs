@@ -21,30 +21,30 @@ use ballast_cluster::{
 use ballast_env::clock::timeout;
 use ballast_node::groups::{Cover, MoveLeaderV1, Moved};
 use ballast_node::peers::redirect::Redirect;
+use ballast_secure::Role;
 
-use crate::control::{Control, READY_MAX, find_node, find_snapshot, given, optional_request_id};
+use crate::control::{
+    Control, READY_MAX, find_node, find_snapshot, find_volume, given, optional_request_id,
+    page_length,
+};
 use crate::error::{
     LookupError, RequestError, Result, invalid, invalid_page_token, unless, volume_unknown,
 };
-use crate::report::StatusReport;
+
 use crate::report::ancestry::{
     Clones, api_origin, api_progress, api_rollback, listed, shared_bytes,
 };
-use crate::report::count;
+use crate::report::{StatusReport, count};
 use crate::server::{
     ADMINS, ALL_BUT_WORKERS, Audit, CONTROLLERS, CONTROLLERS_AND_HOSTS, Context, Handler, Needs,
     READERS,
 };
 use crate::status::conditions;
-use ballast_secure::Role;
 
 /// Replicas of a volume when the request names no number.
 pub(crate) const REPLICAS_DEFAULT: u32 = 3;
 
-/// The most volumes, and the most leases, in one page of a list. Keeps a reply well under 4 MiB,
-/// the message limit of most clients.
-const PAGE_MAX: usize = 1000;
-
+/// The most leases in one page of the list of volumes.
 const PAGE_LEASES_MAX: usize = 4000;
 
 /// How long a node that has just started may take to establish its peer link.
@@ -89,8 +89,8 @@ impl Handler for rpc::CreateVolume {
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
         cx.adopt_key_of_new_volume(&request).await?;
-        let source =
-            source_of(&request).and_then(|source| Some(source_volume(&cx.state(), source)?.id));
+        let source = source_of(&request)
+            .and_then(|source| Some(find_source(&cx.state(), source).ok()?.0.id));
         let ready_max = cx.patience(READY_MAX);
         let create = async move |control: &Control| {
             let before = control.find_volume(&request.name).map(|volume| volume.id);
@@ -158,7 +158,10 @@ impl Control {
                 None => (0, REPLICAS_DEFAULT),
                 // A repeated request needs no source.
                 Some(_) if state.volume_by_name(name).is_some() => return Ok(()),
-                Some(source) => measure(state, source)?,
+                Some(source) => {
+                    let (volume, bytes) = find_source(state, source)?;
+                    (bytes, volume.replica_count)
+                }
             };
             let asked = (
                 nonzero(request.size_bytes).unwrap_or(bytes),
@@ -195,20 +198,7 @@ impl Control {
             given(&request.disks).map(str::parse::<DiskClass>).transpose().map_err(invalid)?;
         let preferred = self.look_up(|state| preferred(state, &request.preferred_nodes)).await?;
         let attributes = attributes::parse_all(&request.attributes).map_err(invalid)?;
-        let claim = request.claim.clone().map(|claim| {
-            let api::Claim { namespace, name, storage_class, access_modes, block, fs_type, .. } =
-                claim;
-            let mount_options = claim.mount_options;
-            Box::new(Claim {
-                namespace,
-                name,
-                storage_class,
-                access_modes,
-                block,
-                fs_type,
-                mount_options,
-            })
-        });
+        let claim = request.claim.clone().map(|claim| Box::new(stored_claim(claim)));
         Ok(CreateVolume {
             volume: VolumeId::from_random(self.env.random_16()),
             name: request.name.clone(),
@@ -238,23 +228,14 @@ fn source_of(request: &api::CreateVolumeRequest) -> Option<&NamedSource> {
     request.source.as_ref()?.source.as_ref()
 }
 
-fn source_volume<'a>(state: &'a ClusterState, source: &NamedSource) -> Option<&'a Volume> {
-    match source {
-        NamedSource::Snapshot(name) => state.find_snapshot(name).map(|(volume, _)| volume),
-        NamedSource::Volume(name) => state.find_volume(name),
-    }
-}
-
-/// A source's size in bytes, and its number of replicas.
-fn measure(state: &ClusterState, source: &NamedSource) -> Result<(u64, u32)> {
+/// The volume that a clone's source belongs to, and the source's size in bytes.
+fn find_source<'a>(state: &'a ClusterState, source: &NamedSource) -> Result<(&'a Volume, u64)> {
     match source {
         NamedSource::Snapshot(name) => {
-            let (volume, snapshot) = find_snapshot(state, name)?;
-            Ok((snapshot.size_bytes, volume.replica_count))
+            find_snapshot(state, name).map(|(volume, snapshot)| (volume, snapshot.size_bytes))
         }
         NamedSource::Volume(name) => {
-            let volume = state.find_volume(name).ok_or_else(|| volume_unknown(name))?;
-            Ok((volume.size_bytes, volume.replica_count))
+            find_volume(state, name).map(|volume| (volume, volume.size_bytes))
         }
     }
 }
@@ -377,16 +358,12 @@ pub(crate) fn page(
         let after = (name.to_owned(), id.to_owned());
         volumes.retain(|volume| key(volume) > after);
     }
-    let wanted = match request.page_size as usize {
-        0 => PAGE_MAX,
-        size => size.min(PAGE_MAX),
-    };
     let mut leases = 0;
     let fits = volumes.iter().take_while(|volume| {
         leases += volume.leases.len();
         leases <= PAGE_LEASES_MAX
     });
-    let wanted = wanted.min(fits.count());
+    let wanted = page_length(request.page_size).min(fits.count());
     let more = volumes.len() > wanted;
     volumes.truncate(wanted);
     let last = volumes.last().filter(|_| more).map(|volume| key(volume));
@@ -571,8 +548,8 @@ impl Handler for rpc::MoveLeader {
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
         let id = cx.look_up_any_volume(&request.volume).await?.id;
-        let (api::MoveLeaderRequest { volume, stay, .. }, node) =
-            (request.clone(), find_node(&cx.state(), &request.node)?);
+        let node = find_node(&cx.state(), &request.node)?;
+        let api::MoveLeaderRequest { volume, stay, .. } = request;
         let move_leader = async move |control: &Control| {
             if !control.admin.is_linked(node) {
                 control.env.sleep(LINK_MAX).await;
@@ -676,7 +653,8 @@ impl Control {
 }
 
 impl Context {
-    /// The live volume of that name or id.
+    /// The live volume of that name or id. Unlike [`Control::look_up_volume`], this does not ask the
+    /// cluster group about a volume that is known to be deleted.
     pub(crate) async fn live_volume(&self, name_or_id: &str) -> Result<Volume> {
         let found = self.look_up_any_volume(name_or_id).await?;
         if found.is_deleted() { Err(volume_unknown(name_or_id)) } else { Ok(found) }
@@ -756,6 +734,12 @@ impl StatusReport {
     }
 }
 
+fn stored_claim(claim: api::Claim) -> Claim {
+    let api::Claim { namespace, name, storage_class, access_modes, block, fs_type, mount_options } =
+        claim;
+    Claim { namespace, name, storage_class, access_modes, block, fs_type, mount_options }
+}
+
 fn api_claim(claim: Claim) -> api::Claim {
     let Claim { namespace, name, storage_class, access_modes, block, fs_type, mount_options } =
         claim;
@@ -804,15 +788,13 @@ fn backups(state: &ClusterState, volume: &Volume) -> Option<api::VolumeBackups> 
             problem: test.problem,
         }),
     };
+    let stored = volume.backups.as_ref();
     let backups = api::VolumeBackups {
         series: volume.series().iter().map(series).collect(),
         schedules: schedules.into_iter().cloned().collect(),
-        restored_from: volume
-            .backups
-            .as_ref()
-            .map_or_default(|backups| backups.restored_from.clone()),
-        restored_number: volume.backups.as_ref().map_or(0, |backups| backups.restored_number),
-        restoring_job: volume.backups.as_ref().and_then(|backups| backups.restoring),
+        restored_from: stored.map_or_default(|stored| stored.restored_from.clone()),
+        restored_number: stored.map_or(0, |stored| stored.restored_number),
+        restoring_job: stored.and_then(|stored| stored.restoring),
         standby: standby(volume),
     };
     (backups != Default::default() || !state.backups().repositories().is_empty()).then_some(backups)

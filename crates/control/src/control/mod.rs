@@ -39,6 +39,10 @@ use crate::error::{LookupError, RequestError, Result, invalid, snapshot_unknown,
 /// Longest wait for a new volume or snapshot to become usable.
 pub const READY_MAX: Duration = Duration::from_secs(20);
 
+/// The most volumes or snapshots in one page of a list. With each list's limit on the names in its
+/// records, this keeps a reply well under 4 MiB, the message limit of most clients.
+const PAGE_MAX: usize = 1000;
+
 /// One shard of a node, with its control plane. Clones share it.
 #[derive(Clone)]
 pub struct Node {
@@ -215,7 +219,7 @@ impl Control {
         match self.state().volume(new.id).filter(|volume| !volume.is_deleted()) {
             Some(volume) if volume.phase_for_users() == VolumePhase::Ready => Ok(volume.clone()),
             Some(_) => Err(RequestError::VolumeNotReadyYet(new.name.clone()).into()),
-            None => Err(LookupError::VolumeNotFound(new.name.clone()).into()),
+            None => Err(volume_unknown(&new.name)),
         }
     }
 
@@ -234,14 +238,13 @@ impl Control {
 
     /// The live volume of that name or id, in the state as it is known here.
     pub fn find_volume(&self, name_or_id: &str) -> Result<Volume> {
-        self.state().find_volume(name_or_id).cloned().ok_or_else(|| volume_unknown(name_or_id))
+        find_volume(&self.state(), name_or_id).cloned()
     }
 
     /// A volume by name or id. By its id, also a deleted volume that stays in the trash or for its
     /// snapshots: that one is still repaired, so administrators must be able to look after it.
     pub async fn look_up_any_volume(&self, name_or_id: &str) -> Result<Volume> {
-        let unknown = || volume_unknown(name_or_id);
-        self.look_up(|state| state.find_any_volume(name_or_id).cloned().ok_or_else(unknown)).await
+        self.look_up(|state| find_any_volume(state, name_or_id).cloned()).await
     }
 
     pub(crate) async fn look_up_volume(&self, name_or_id: &str) -> Result<Volume> {
@@ -293,6 +296,14 @@ impl Control {
     }
 }
 
+pub(crate) fn find_volume<'a>(state: &'a ClusterState, name_or_id: &str) -> Result<&'a Volume> {
+    state.find_volume(name_or_id).ok_or_else(|| volume_unknown(name_or_id))
+}
+
+pub(crate) fn find_any_volume<'a>(state: &'a ClusterState, name_or_id: &str) -> Result<&'a Volume> {
+    state.find_any_volume(name_or_id).ok_or_else(|| volume_unknown(name_or_id))
+}
+
 /// A listed snapshot by name or id, and its volume.
 pub(crate) fn find_snapshot<'a>(
     state: &'a ClusterState,
@@ -306,6 +317,11 @@ pub(crate) fn find_node(state: &ClusterState, name_or_id: &str) -> Result<NodeId
     Ok(node.ok_or_else(|| LookupError::NodeNotFound(name_or_id.to_owned()))?)
 }
 
+/// The node that an optional field of a request names.
+pub(crate) fn optional_node(state: &ClusterState, text: &str) -> Result<Option<NodeId>> {
+    given(text).map(|name| find_node(state, name)).transpose()
+}
+
 /// Whether `asked` is that name or that id.
 pub(crate) fn is_named(asked: &str, name: &str, id: impl ToString) -> bool {
     asked == name || asked.eq_ignore_ascii_case(&id.to_string())
@@ -314,6 +330,11 @@ pub(crate) fn is_named(asked: &str, name: &str, id: impl ToString) -> bool {
 /// A text field of a request, in which the empty string means none.
 pub(crate) fn given(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
+}
+
+/// The most records in the page for a request with that `page_size`.
+pub(crate) fn page_length(page_size: u32) -> usize {
+    if page_size == 0 { PAGE_MAX } else { PAGE_MAX.min(page_size as usize) }
 }
 
 /// The id of a request or of a page. `field` names it in the error.

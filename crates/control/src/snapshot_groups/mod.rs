@@ -25,7 +25,7 @@ use ballast_volume::limits::HOLD_MS_MAX;
 
 use self::cut::Attempt;
 use crate::control::{Control, READY_MAX, is_named, optional_request_id};
-use crate::error::{LookupError, RequestError, Result, invalid_page_token};
+use crate::error::{RequestError, Result, invalid_page_token, volume_unknown};
 use crate::report::ancestry::Clones;
 use crate::server::{Audit, CONTROLLERS, Context, Handler, Needs, READERS};
 use crate::snapshots::DELETE_MAX;
@@ -340,7 +340,7 @@ fn volume_to_cut(state: &ClusterState, asked: &str, name: &str) -> Result<Volume
     };
     let found = state.find_volume(asked).map(|volume| volume.id);
     let found = found.or_else(|| members.map(|member| member.volume.volume()).find(is_meant));
-    found.ok_or_else(|| Error::from(LookupError::VolumeNotFound(asked.to_owned())))
+    found.ok_or_else(|| volume_unknown(asked))
 }
 
 fn unknown(name_or_id: &str) -> Error {
