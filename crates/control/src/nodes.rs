@@ -334,7 +334,7 @@ impl Control {
         self.decide(Command::Roster(RosterCommand::Leave { node, dead: dead.is_some() })).await?;
         let is_removed = self.until(patience, |state| nodes::is_removed(state, node));
         // This node may hear of its own removal only by being refused.
-        let mut stopping = self.context.stopping.subscribe();
+        let mut stopping = self.stopping.subscribe();
         tokio::select! {
             biased;
             is_removed = is_removed => Ok(is_removed),

@@ -179,7 +179,7 @@ impl Controller for Planner {
         if control.admin.is_ready() {
             rounds.watch.tick(&control.state(), control.silent().into_iter());
             control.admin.note_watch(rounds.watch.seen.clone());
-            if control.context.shard == ShardId(0) {
+            if control.shard == ShardId(0) {
                 control.plan_if_due(rounds).await;
             }
         }
@@ -244,10 +244,7 @@ impl Control {
     fn silent(&self) -> BTreeSet<NodeShard> {
         let (state, mut all) = (self.state(), self.groups.partners());
         all.extend(
-            state
-                .nodes()
-                .filter(|_| self.context.shard == ShardId(0))
-                .map(|node| node.id.first_shard()),
+            state.nodes().filter(|_| self.shard == ShardId(0)).map(|node| node.id.first_shard()),
         );
         all.retain(|&place| !self.links.is_up(place));
         all

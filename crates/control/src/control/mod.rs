@@ -11,7 +11,7 @@ use std::ops::Deref;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{NodeId, VolumeId};
+use ballast_block::{NodeId, ShardId, VolumeId};
 use ballast_cluster::backups::Id;
 use ballast_cluster::health::Observation;
 use ballast_cluster::notices::{Event, Notice};
@@ -22,13 +22,13 @@ use ballast_env::clock::Instant;
 use ballast_node::admin::Admin;
 use ballast_node::cluster_group::ClusterGroup;
 use ballast_node::config::NodeConfig;
-use ballast_node::context::ShardContext;
 use ballast_node::groups::{Cover, Groups};
 use ballast_node::hosts::Hosts;
 use ballast_node::modules::Modules;
 use ballast_node::peers::links::Links;
 use ballast_node::repair::Repair;
 use ballast_node::upkeep::Upkeep;
+use tokio::sync::watch;
 use uuid::Uuid;
 
 use crate::control::state_room::StateRoom;
@@ -87,7 +87,8 @@ pub struct Control {
     pub(crate) hosts: Rc<Hosts>,
     pub(crate) repair: Rc<Repair>,
     pub(crate) links: Rc<Links>,
-    pub(crate) context: ShardContext,
+    pub(crate) shard: ShardId,
+    pub(crate) stopping: watch::Sender<bool>,
     pub(crate) env: Env,
     pub(crate) config: Rc<NodeConfig>,
     /// The limit on provisioned volume size, in percent of pool capacity; `None` for no limit.
@@ -115,7 +116,8 @@ impl Control {
             hosts: modules.hosts.clone(),
             repair: modules.repair.clone(),
             links: modules.links.clone(),
-            context: modules.context.clone(),
+            shard: modules.context.shard,
+            stopping: modules.context.stopping.clone(),
             env: modules.context.env.clone(),
             config: modules.context.config.clone(),
             overcommit_percent,
