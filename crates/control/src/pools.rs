@@ -8,14 +8,13 @@ use ballast_block::{NodeId, PoolId, ShardId};
 use ballast_cluster::health::{AbandonError, Observation};
 use ballast_cluster::pools::{self, DiskChange, PoolCommand};
 use ballast_cluster::{ClusterState, Coded, Command, Pool, PoolState, Reply};
-use ballast_node::offline::format::disk_for;
 use ballast_secure::Role;
 
 use crate::control::{Control, find_node, optional_node};
 use crate::error::{LookupError, Result, invalid};
 use crate::report::{StatusReport, count};
 use crate::server::{ADMINS, Audit, Context, Handler, Needs, READERS};
-use crate::status::NEARLY_FULL_PERCENT;
+use crate::status::least_disk_bytes;
 
 #[derive(Debug, thiserror::Error, Coded)]
 #[code(FailedPrecondition)]
@@ -114,19 +113,15 @@ pub(crate) fn to_replace(
     if *force {
         tracing::warn!(pool = %id, %node, reason, "abandoning the pool by force");
     }
-    let needs = report.needed_bytes(&pool);
-    Ok((pool, disk_for(needs.saturating_mul(100) / (100 - NEARLY_FULL_PERCENT))))
+    Ok((pool, least_disk_bytes(report.needed_bytes(&pool))))
 }
 
 /// Whether the request would be refused now only because a group has yet to find its leader, as in
 /// the second after a node has died.
-pub(crate) fn waits_for_election(
-    status_report: &StatusReport,
-    request: &api::ReplacePoolRequest,
-) -> bool {
-    let node = find_node(&status_report.state, &request.node);
-    let id = node.and_then(|node| find_pool(&status_report.state, node, &request.pool_id));
-    let objection = id.ok().and_then(|id| status_report.check_abandon(id, request.force).err());
+pub(crate) fn waits_for_election(seen: &StatusReport, request: &api::ReplacePoolRequest) -> bool {
+    let node = find_node(&seen.state, &request.node);
+    let id = node.and_then(|node| find_pool(&seen.state, node, &request.pool_id));
+    let objection = id.ok().and_then(|id| seen.check_abandon(id, request.force).err());
     matches!(objection, Some(AbandonError::SyncNotKnown { .. }))
 }
 

@@ -82,7 +82,6 @@ pub fn listed(volume: &Volume) -> usize {
     volume.snapshots.iter().filter(|snapshot| snapshot.is_listed()).count()
 }
 
-/// A reader's lease.
 pub fn api_reader(lease: &SnapshotLease) -> api::SnapshotLease {
     let (host, epoch) = (lease.host.clone(), lease.epoch.get());
     api::SnapshotLease { host, epoch, acquired_at_ms: lease.acquired_at_ms }
@@ -147,7 +146,10 @@ pub fn api_rollback(volume: &Volume) -> Option<api::Rollback> {
 pub fn api_progress(volume: &Volume, leader: &ReplicaReportV1) -> Option<api::RewriteProgress> {
     let is_rekeying = leader.key.as_ref().is_some_and(|key| key.has_old_blocks);
     let is_current = |number| volume.rewrites.open().map_or(is_rekeying, |open| open == number);
-    let it = leader.rewrite.filter(|rewrite| is_current(rewrite.number))?;
-    let RewriteReportV1 { percent, written_bytes, damaged_offset, waits_for_space, .. } = it;
-    Some(api::RewriteProgress { percent, written_bytes, damaged_offset, waits_for_space })
+    leader.rewrite.filter(|rewrite| is_current(rewrite.number)).map(api_rewrite)
+}
+
+pub fn api_rewrite(report: RewriteReportV1) -> api::RewriteProgress {
+    let RewriteReportV1 { percent, written_bytes, damaged_offset, waits_for_space, .. } = report;
+    api::RewriteProgress { percent, written_bytes, damaged_offset, waits_for_space }
 }

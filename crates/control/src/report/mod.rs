@@ -91,8 +91,8 @@ impl StatusReport {
             last_error: stall.last_error.trim_start_matches("peer refused: ").to_owned(),
         });
         let (done_bytes, left_bytes, bytes_per_second) = match (found, &stall) {
-            (Some(it), None) => (it.done_bytes, it.left_bytes, it.bytes_per_second),
-            (Some(it), Some(_)) => (it.done_bytes, it.left_bytes, 0),
+            (Some(copy), None) => (copy.done_bytes, copy.left_bytes, copy.bytes_per_second),
+            (Some(copy), Some(_)) => (copy.done_bytes, copy.left_bytes, 0),
             (None, Some(_)) => (0, leader.used_bytes.unwrap_or(0), 0),
             (None, None) => return None,
         };

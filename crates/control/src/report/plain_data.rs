@@ -45,8 +45,8 @@ fn on_pool(seen: &StatusReport, pool: &Pool, has_snapshots: bool) -> api::PlainP
         _ if !has_erasures(&seen.state) => (Deferred, "erasing needs feature level 7"),
         _ if report.is_none() => (Deferred, "the pool does not answer"),
         None => (Waiting, "its replica has yet to free the plain blocks"),
-        Some(it) if it.obstacle.is_empty() => (Running, ""),
-        Some(it) => (Waiting, &*it.obstacle),
+        Some(erasure) if erasure.obstacle.is_empty() => (Running, ""),
+        Some(erasure) => (Waiting, &*erasure.obstacle),
     };
     api::PlainPool {
         pool_id: pool.id.to_string(),

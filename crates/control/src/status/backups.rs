@@ -10,15 +10,11 @@ use ballast_cluster::backups::standby::{self, Behind};
 use ballast_cluster::backups::{self, BackupError, Job, Series, orphans};
 use ballast_cluster::{ClusterState, Volume};
 
-use super::reason;
+use super::{degraded, note};
 use crate::report::StatusReport;
 
 /// An idle worker takes a job within milliseconds.
 const UNTAKEN_MS_MAX: u64 = 30_000;
-
-fn degraded(code: &str, object: &str, message: String) -> api::HealthReason {
-    reason(api::ClusterHealth::Degraded, code, object, message)
-}
 
 pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     let (state, now_ms) = (&seen.state, seen.wall_ms());
@@ -35,15 +31,15 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     reasons.extend(standby::takeovers(state).map(takeover));
     for node in state.nodes() {
         let missing = seen.node_report(node.id).map_or_default(|report| &report.zones_missing[..]);
-        for it in
+        for schedule in
             state.backups().schedules().values().filter(|schedule| missing.contains(&schedule.zone))
         {
             let message = format!(
                 "schedule {} does not run while node {} leads the cluster, because that node lacks \
                  the time zone {}: install or update its package tzdata, and restart it",
-                it.name, node.name, it.zone
+                schedule.name, node.name, schedule.zone
             );
-            reasons.push(degraded("schedule-failing", &it.name, message));
+            reasons.push(degraded("schedule-failing", &schedule.name, message));
         }
     }
     for schedule in
@@ -157,7 +153,7 @@ fn of_series(volume: &Volume, series: &Series, reasons: &mut Vec<api::HealthReas
 
 /// Jobs that do not go on, and schedules that volumes name and the cluster lacks.
 pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
-    let (state, ok) = (&seen.state, api::ClusterHealth::Ok);
+    let state = &seen.state;
     let served =
         state.backups().open().filter(|job| job.holder.is_some() || !job.problem.is_empty());
     let served = BTreeSet::from_iter(served.map(|job| &job.repository));
@@ -170,8 +166,7 @@ pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
             "" => return None,
             problem => problem,
         };
-        Some(reason(
-            ok,
+        Some(note(
             "job-waits",
             &job.name,
             format!("job {} for {} waits: {problem}", job.number, job.name),
@@ -186,7 +181,7 @@ pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
              schedule create {name}`, or drop the name with `schedule delete {name}`",
             volume.name
         );
-        reason(ok, "schedule-missing", &volume.name, message)
+        note("schedule-missing", &volume.name, message)
     });
     waiting.chain(lacking).collect()
 }

@@ -1,9 +1,9 @@
 //! What each status reason of a volume means for its users, and the health that follows from that.
 
 use ballast_api::v1::{self as api, Effect};
-use ballast_cluster::{ReplicaState, Volume, VolumePhase};
+use ballast_cluster::{Volume, VolumePhase};
 
-use super::volumes::{UNAVAILABLE, all_maps_are_damaged, of_one};
+use super::volumes::{UNAVAILABLE, all_maps_are_damaged, not_lost, of_one};
 use crate::report::StatusReport;
 
 /// The health that users see.
@@ -41,7 +41,7 @@ pub fn of_volume(seen: &StatusReport, volume: &Volume) -> Vec<api::VolumeConditi
 
 /// Data counts as lost only if no replica that is away could have it.
 fn effect(seen: &StatusReport, volume: &Volume, code: &str) -> Effect {
-    let mut kept = seen.counted(volume).filter(|replica| replica.state != ReplicaState::Lost);
+    let mut kept = not_lost(seen, volume);
     match code {
         UNAVAILABLE if kept.next().is_none() => Effect::DataLoss,
         "blocks-damaged" if kept.all(|replica| seen.report(replica).is_some()) => Effect::DataLoss,

@@ -2,9 +2,9 @@
 //! damaged last write was acknowledged, or whether it has later data than a recovered replica.
 
 use ballast_api::v1 as api;
-use ballast_block::GroupId;
+use ballast_block::{GroupId, NodeId};
 
-use super::reason;
+use super::unavailable;
 use crate::report::StatusReport;
 
 /// The reason for a group without a leader, if its replicas are in doubt. `volume` is `None` for
@@ -15,10 +15,9 @@ pub fn of_group(
     volume: Option<&str>,
 ) -> Option<api::HealthReason> {
     let doubt = seen.doubt(group_id)?;
-    let names = |nodes: &mut dyn Iterator<Item = &ballast_block::NodeId>| {
-        Vec::from_iter(nodes.map(|&node| seen.name_of(node)))
-    };
-    let (damaged, absent) = (names(&mut doubt.damaged.iter()), names(&mut doubt.absent.iter()));
+    let name = |node: &NodeId| seen.name_of(*node);
+    let damaged = Vec::from_iter(doubt.damaged.iter().map(name));
+    let absent = Vec::from_iter(doubt.absent.iter().map(name));
     let command = |node| format!("`ballastctl pool accept-loss --node {node} --reason TEXT`");
     let commands = Vec::from_iter(damaged.iter().map(command)).join(" and ");
     let (damaged, absent) = (damaged.join(" and "), absent.join(" and "));
@@ -27,8 +26,7 @@ pub fn of_group(
         "{group} waits for {absent}: its last write is damaged on {damaged}, and may have been \
          acknowledged. Start {absent}. If that is impossible, {commands} goes on without the write"
     );
-    let severity = api::ClusterHealth::Unavailable;
-    Some(reason(severity, "write-in-doubt", volume.unwrap_or_default(), message))
+    Some(unavailable("write-in-doubt", volume.unwrap_or_default(), message))
 }
 
 /// The reason for a recovered volume without a leader, if it waits for another survivor.
@@ -43,5 +41,5 @@ pub fn of_survivor(
          {node}. If its disk is lost, `ballastctl pool replace --node {node} --force --reason TEXT` \
          goes on without it"
     );
-    Some(reason(api::ClusterHealth::Unavailable, "survivor-awaited", volume, message))
+    Some(unavailable("survivor-awaited", volume, message))
 }

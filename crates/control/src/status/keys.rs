@@ -5,13 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use ballast_api::v1 as api;
 use ballast_block::show::show_size;
 use ballast_block::{GroupId, KeyId, NodeId};
-use ballast_cluster::health::RewriteReportV1;
+use ballast_cluster::health::NodeReportV1;
 use ballast_cluster::keys::KeyV1;
+use ballast_cluster::volumes::handle;
 use ballast_cluster::{Replica, ReplicaState, Volume, VolumePhase};
 
-use super::reason;
+use super::snapshots::rewrite_under_way;
+use super::{degraded, note};
+use crate::report::ancestry::api_rewrite;
 use crate::report::{StatusReport, count, plain_data};
-use ballast_cluster::volumes::handle;
 
 /// Volumes that are named as examples.
 const EXAMPLES: usize = 3;
@@ -47,10 +49,9 @@ fn is_forgotten(seen: &StatusReport, volume: &Volume) -> bool {
 
 /// The answer to `ListKeys`.
 pub fn list(seen: &StatusReport) -> api::ListKeysResponse {
-    let nodes =
-        seen.state.nodes().filter_map(|node| Some((&node.name, seen.node_report(node.id)?)));
-    let held: Vec<(&String, Vec<KeyId>)> =
-        nodes.map(|(name, report)| (name, report.keys.iter().map(KeyV1::id).collect())).collect();
+    let held: Vec<(&String, Vec<KeyId>)> = answering(seen)
+        .map(|(name, report)| (name, report.keys.iter().map(KeyV1::id).collect()))
+        .collect();
     let in_use = seen.state.keys().values().map(|key| &key.id);
     let known = held.iter().flat_map(|(_, keys)| keys).chain(in_use);
     let mut needs: BTreeMap<KeyId, BTreeSet<String>> =
@@ -100,10 +101,21 @@ pub fn list(seen: &StatusReport) -> api::ListKeysResponse {
     }
 }
 
+/// The name and the report of each node that answers.
+fn answering(seen: &StatusReport) -> impl Iterator<Item = (&String, &NodeReportV1)> {
+    seen.state.nodes().filter_map(|node| Some((&node.name, seen.node_report(node.id)?)))
+}
+
+/// The first few of `volumes`, for a message.
+fn examples(volumes: impl IntoIterator<Item = String>) -> String {
+    let mut volumes = volumes.into_iter();
+    let first = Vec::from_iter(volumes.by_ref().take(EXAMPLES)).join(", ");
+    if volumes.next().is_some() { first + ", ..." } else { first }
+}
+
 fn problems(seen: &StatusReport) -> impl Iterator<Item = (&String, &String)> {
-    let nodes =
-        seen.state.nodes().filter_map(|node| Some((&node.name, seen.node_report(node.id)?)));
-    nodes.flat_map(|(name, report)| report.key_problems.iter().map(move |problem| (name, problem)))
+    answering(seen)
+        .flat_map(|(name, report)| report.key_problems.iter().map(move |problem| (name, problem)))
 }
 
 /// Adds a reason for each missing key, and for each rekey.
@@ -119,19 +131,13 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     }
     for (key, (nodes, volumes)) in missing {
         let nodes = Vec::from_iter(nodes.into_iter().map(|node| seen.name_of(node))).join(", ");
-        let more = if volumes.len() > EXAMPLES { ", ..." } else { "" };
-        let some = Vec::from_iter(volumes.into_iter().take(EXAMPLES)).join(", ");
+        let some = examples(volumes);
         let message = format!(
             "the key {key} with the fingerprint {:016x} is missing on {nodes}, where replicas need \
-             it to serve ({some}{more}): put its file into keys.dir there. No data is harmed",
+             it to serve ({some}): put its file into keys.dir there. No data is harmed",
             key.fingerprint
         );
-        reasons.push(reason(
-            api::ClusterHealth::Degraded,
-            "key-missing",
-            &key.to_string(),
-            message,
-        ));
+        reasons.push(degraded("key-missing", &key.to_string(), message));
     }
     let ready = seen
         .state
@@ -143,34 +149,18 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
 fn rekey(seen: &StatusReport, volume: &Volume) -> Option<api::HealthReason> {
     seen.encryption(volume)?.rekeying.filter(|&is_rekeying| is_rekeying)?;
     let progress = seen.leader(volume.part.group_id).and_then(|(_, leader)| leader.rewrite);
-    let (ok, degraded) = (api::ClusterHealth::Ok, api::ClusterHealth::Degraded);
-    let (severity, code, state) = match progress.filter(|_| volume.rewrites.open().is_none()) {
-        None if volume.rewrites.open().is_some() => {
-            (ok, "rekeying", "it waits for its rollback or flatten".to_owned())
+    let (name, subject) = (&volume.name, format!("volume {} gets a new data key", volume.name));
+    let waits_for = |what| note("rekeying", name, format!("{subject}: it waits for {what}"));
+    Some(match progress.map(api_rewrite) {
+        _ if volume.rewrites.open().is_some() => waits_for("its rollback or flatten"),
+        None => waits_for("a leader that has the key"),
+        Some(progress) => {
+            rewrite_under_way("rekeying", name, &subject, progress, "write that block anew")
         }
-        None => (ok, "rekeying", "it waits for a leader that has the key".to_owned()),
-        Some(RewriteReportV1 { damaged_offset: Some(offset), .. }) => {
-            let state = format!(
-                "no replica that answers can read the block at byte {offset}; start the volume's \
-                 other nodes, or write that block anew"
-            );
-            (degraded, "rewrite-damaged", state)
-        }
-        Some(RewriteReportV1 { waits_for_space: true, .. }) => {
-            let state = "a pool is full; it goes on when snapshots or volumes there are deleted";
-            (degraded, "rewrite-waits", state.to_owned())
-        }
-        Some(RewriteReportV1 { percent, written_bytes, .. }) => {
-            (ok, "rekeying", format!("{percent}%, {} written", show_size(written_bytes)))
-        }
-    };
-    let name = &volume.name;
-    Some(reason(severity, code, name, format!("volume {name} gets a new data key: {state}")))
+    })
 }
 
-/// The notes of a status.
 pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
-    let note = |code, object: &str, message| reason(api::ClusterHealth::Ok, code, object, message);
     let used = seen.state.volumes().filter_map(|volume| Some(&volume.encryption.as_ref()?.key));
     let used = BTreeSet::from_iter(used).into_iter().filter_map(|name| seen.state.keys().get(name));
     let unsaved = used.filter(|key| !key.is_saved).map(|key| {
@@ -202,22 +192,21 @@ fn plain_data_notes(seen: &StatusReport) -> impl Iterator<Item = api::HealthReas
         seen.state.volumes().filter(|volume| volume.encryption.is_some()).map(|volume| volume.id);
     let mut pools: BTreeMap<_, (u64, Vec<String>)> = BTreeMap::new();
     for id in BTreeSet::from_iter(encrypted.chain(seen.state.erasures().volumes())) {
-        for it in plain_data::of(seen, id).into_iter().flat_map(|plain| plain.pools) {
-            let entry = pools.entry((it.node_name, it.pool_id, it.waits_for));
-            let (_, volumes) = entry.or_insert((it.left_bytes, Vec::new()));
+        for pool in plain_data::of(seen, id).into_iter().flat_map(|plain| plain.pools) {
+            let entry = pools.entry((pool.node_name, pool.pool_id, pool.waits_for));
+            let (_, volumes) = entry.or_insert((pool.left_bytes, Vec::new()));
             volumes.push(seen.state.volume(id).map_or_else(|| id.to_string(), handle));
         }
     }
     pools.into_iter().map(|((node, pool, waits_for), (left_bytes, volumes))| {
-        let more = if volumes.len() > EXAMPLES { ", ..." } else { "" };
-        let some = volumes[..volumes.len().min(EXAMPLES)].join(", ");
+        let some = examples(volumes);
         let state = match waits_for.is_empty() {
             true => format!("it is being erased, with {} left", show_size(left_bytes)),
             false => format!("it is not erased yet, because {waits_for}"),
         };
         let message = format!(
-            "pool {pool} of {node} has plain data from before the rekey of {some}{more}: {state}"
+            "pool {pool} of {node} has plain data from before the rekey of {some}: {state}"
         );
-        reason(api::ClusterHealth::Ok, "plain-data-remains", &pool, message)
+        note("plain-data-remains", &pool, message)
     })
 }

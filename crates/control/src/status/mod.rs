@@ -27,7 +27,7 @@ use crate::report::{StatusReport, count};
 
 pub use nodes::removal_waits_for;
 use onsets::Onsets;
-pub use pools::NEARLY_FULL_PERCENT;
+pub use pools::least_disk_bytes;
 use standstills::Standstills;
 pub use volumes::all_maps_are_damaged;
 
@@ -41,68 +41,67 @@ pub struct Watcher {
 
 impl Watcher {
     /// The answer to `GetStatus`, with the time at which each reason first appeared.
-    pub fn status(&self, status_report: &mut StatusReport) -> api::GetStatusResponse {
-        status_report.standing_still =
-            self.standstills.watch(status_report, status_report.taken_at);
-        status_report.stuck = self.progress.watch(status_report, status_report.taken_at);
-        let mut status = status(status_report);
-        let now_ms = status_report.wall_ms();
+    pub fn status(&self, seen: &mut StatusReport) -> api::GetStatusResponse {
+        seen.standing_still = self.standstills.watch(seen, seen.taken_at);
+        seen.stuck = self.progress.watch(seen, seen.taken_at);
+        let mut status = status(seen);
+        let now_ms = seen.wall_ms();
         self.onsets.date(&mut status, now_ms);
         for reason in status.reasons.iter_mut().chain(&mut status.notes) {
-            reason.muted_until_ms = status_report.state.notices().muted_until(&reason.code, now_ms);
+            reason.muted_until_ms = seen.state.notices().muted_until(&reason.code, now_ms);
         }
         status
     }
 }
 
 /// The cluster's health at one moment.
-pub fn status(status_report: &StatusReport) -> api::GetStatusResponse {
-    let (mut reasons, (failing, of_disks)) = (Vec::new(), disks::all(status_report));
-    nodes::own_shards(status_report, &mut reasons);
-    if let Some(waiting) = &status_report.migration {
+pub fn status(seen: &StatusReport) -> api::GetStatusResponse {
+    let (mut reasons, (failing, of_disks)) = (Vec::new(), disks::all(seen));
+    nodes::own_shards(seen, &mut reasons);
+    if let Some(waiting) = &seen.migration {
         // No volume runs yet, so every other reason would be an effect of this one.
-        reasons.push(reason(api::ClusterHealth::Unavailable, "level-behind", "", waiting.clone()));
-    } else if !status_report.refused.contains_key(&ShardId(0)) {
+        reasons.push(unavailable("level-behind", "", waiting.clone()));
+    } else if !seen.refused.contains_key(&ShardId(0)) {
         // A refused node gets no reports, so it can't judge the other nodes.
         // List causes before their effects.
-        quorum(status_report, &mut reasons);
-        nodes::other_cluster(status_report, &mut reasons);
-        nodes::configured(status_report, &mut reasons);
-        nodes::absent(status_report, &mut reasons);
-        nodes::links(status_report, &mut reasons);
-        for pool in status_report.state.pools() {
-            pools::pool(status_report, pool, &mut reasons);
+        quorum(seen, &mut reasons);
+        nodes::other_cluster(seen, &mut reasons);
+        nodes::configured(seen, &mut reasons);
+        nodes::absent(seen, &mut reasons);
+        nodes::links(seen, &mut reasons);
+        for pool in seen.state.pools() {
+            pools::pool(seen, pool, &mut reasons);
         }
         reasons.extend(failing);
-        pools::provisioned(status_report, &mut reasons);
-        keys::all(status_report, &mut reasons);
-        snapshots::all(status_report, &mut reasons);
-        volumes::all(status_report, &mut reasons);
-        progress::all(status_report, &mut reasons);
-        backups::all(status_report, &mut reasons);
+        pools::provisioned(seen, &mut reasons);
+        keys::all(seen, &mut reasons);
+        snapshots::all(seen, &mut reasons);
+        volumes::all(seen, &mut reasons);
+        progress::all(seen, &mut reasons);
+        backups::all(seen, &mut reasons);
     }
     reasons.sort_by_key(|reason| std::cmp::Reverse(reason.severity));
     // An open node is less urgent than any other reason.
-    let (open, open_on_purpose) = security::open(status_report).unzip();
+    let (open, open_on_purpose) = security::open(seen).unzip();
     reasons.extend(open);
     let worst = reasons.first().map(|reason| reason.severity);
-    let leader = status_report.leader(GroupId::CLUSTER).map_or(0, |(node, _)| node.0);
+    let leader = seen.leader(GroupId::CLUSTER).map_or(0, |(node, _)| node.0);
     api::GetStatusResponse {
         health: worst.unwrap_or(api::ClusterHealth::Ok.into()),
         reasons,
         open_on_purpose: open_on_purpose.unwrap_or_default(),
-        cluster_id: status_report.state.cluster().to_string(),
-        generation: status_report.state.generation(),
+        cluster_id: seen.state.cluster().to_string(),
+        generation: seen.state.generation(),
         leader_node: leader,
-        revision: status_report.state.revision(),
-        answering_node: status_report.own.0,
-        counts: Some(counts(status_report)),
+        revision: seen.state.revision(),
+        answering_node: seen.own.0,
+        counts: Some(counts(seen)),
         notes: [
             of_disks,
-            notes::all(status_report),
-            security::notes(status_report),
-            keys::notes(status_report),
-            backups::notes(status_report),
+            notes::all(seen),
+            security::notes(seen),
+            keys::notes(seen),
+            backups::notes(seen),
         ]
         .concat(),
     }
@@ -118,16 +117,29 @@ fn reason(
     api::HealthReason { severity: severity.into(), code, object, message, ..Default::default() }
 }
 
-fn quorum(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
-    let (answering, wanted) = status_report.answering_and_needed();
-    if answering >= wanted && status_report.leader(GroupId::CLUSTER).is_some() {
+fn unavailable(code: &str, object: &str, message: String) -> api::HealthReason {
+    reason(api::ClusterHealth::Unavailable, code, object, message)
+}
+
+fn degraded(code: &str, object: &str, message: String) -> api::HealthReason {
+    reason(api::ClusterHealth::Degraded, code, object, message)
+}
+
+/// A reason that leaves the cluster's health as it is.
+fn note(code: &str, object: &str, message: String) -> api::HealthReason {
+    reason(api::ClusterHealth::Ok, code, object, message)
+}
+
+fn quorum(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let (answering, wanted) = seen.answering_and_needed();
+    if answering >= wanted && seen.leader(GroupId::CLUSTER).is_some() {
         return;
     }
-    reasons.extend(doubts::of_group(status_report, GroupId::CLUSTER, None));
-    let all = status_report.voters();
-    let nodes = if all < status_report.nodes { "voting nodes" } else { "nodes" };
-    let message = if status_report.state.nodes().next().is_none() {
-        not_joined(status_report, wanted)
+    reasons.extend(doubts::of_group(seen, GroupId::CLUSTER, None));
+    let all = seen.voters();
+    let nodes = if all < seen.nodes { "voting nodes" } else { "nodes" };
+    let message = if seen.state.nodes().next().is_none() {
+        not_joined(seen, wanted)
     } else if answering >= wanted {
         format!(
             "the cluster group has no leader although {answering} of {all} {nodes} answer: volumes can't be \
@@ -141,13 +153,13 @@ fn quorum(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
              format nothing and see docs/guide/recover.md"
         )
     };
-    reasons.push(reason(api::ClusterHealth::Unavailable, "no-quorum", "", message));
+    reasons.push(unavailable("no-quorum", "", message));
 }
 
 /// What a node waits for that has never heard from its cluster.
-fn not_joined(status_report: &StatusReport, wanted: usize) -> String {
-    let founder = status_report.members.first();
-    match founder.filter(|contact| status_report.node_report(contact.node).is_none()) {
+fn not_joined(seen: &StatusReport, wanted: usize) -> String {
+    let founder = seen.members.first();
+    match founder.filter(|contact| seen.node_report(contact.node).is_none()) {
         Some(Contact { name, .. }) => format!(
             "this node has not joined a cluster yet, and a new cluster waits for {name}, the node with the \
              lowest id: start it"
@@ -158,29 +170,26 @@ fn not_joined(status_report: &StatusReport, wanted: usize) -> String {
     }
 }
 
-fn counts(status_report: &StatusReport) -> api::Counts {
-    let state = &status_report.state;
+fn counts(seen: &StatusReport) -> api::Counts {
+    let state = &seen.state;
     let shown = state.volumes().filter(|volume| !volume.is_deleted()).count();
     let living = || state.volumes().filter(|volume| volume.is_live());
-    let healths =
-        Vec::from_iter(living().map(|volume| conditions::health_of(status_report, volume)));
+    let healths = Vec::from_iter(living().map(|volume| conditions::health_of(seen, volume)));
     let health = |wanted: api::VolumeHealth| {
         count(healths.iter().filter(|health| **health == wanted).count())
     };
     let is_missing = |founder: &&Contact| state.node(founder.node).is_none();
-    let missing = status_report.members.all().filter(is_missing).count();
-    let up = state.nodes().filter(|node| status_report.node_report(node.id).is_some()).count();
-    let pools = || state.pools().filter(|pool| !status_report.is_taken_out(pool));
-    let working = || pools().filter(|pool| status_report.pool_state(pool) == PoolState::Ok);
+    let missing = seen.members.all().filter(is_missing).count();
+    let up = state.nodes().filter(|node| seen.node_report(node.id).is_some()).count();
+    let pools = || state.pools().filter(|pool| !seen.is_taken_out(pool));
+    let working = || pools().filter(|pool| seen.pool_state(pool) == PoolState::Ok);
     let kept = state.replicas().filter(|replica| replica.state != ReplicaState::Removed);
     let known = pools().filter(|pool| pool.state != PoolState::Lost).count();
     api::Counts {
         nodes: count(state.nodes().count() + missing),
         nodes_up: count(up),
         pools: count(known),
-        pools_ok: count(
-            working().filter(|pool| status_report.node_report(pool.node).is_some()).count(),
-        ),
+        pools_ok: count(working().filter(|pool| seen.node_report(pool.node).is_some()).count()),
         volumes: count(shown),
         volumes_ok: health(api::VolumeHealth::Ok),
         volumes_degraded: health(api::VolumeHealth::Degraded) + health(api::VolumeHealth::DataLoss),
@@ -188,7 +197,7 @@ fn counts(status_report: &StatusReport) -> api::Counts {
         volumes_deleting: count(shown - living().count()),
         replicas: count(kept.count()),
         capacity_bytes: working().map(|pool| pool.space.capacity_bytes).sum(),
-        used_bytes: working().map(|pool| status_report.used_bytes(pool)).sum(),
+        used_bytes: working().map(|pool| seen.used_bytes(pool)).sum(),
         promised_bytes: Provisioning::of(state).provisioned,
         snapshots: count(state.volumes().map(listed).sum()),
     }

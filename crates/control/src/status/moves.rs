@@ -6,13 +6,13 @@ use ballast_cluster::planner::{Hold, Move, Turn};
 use ballast_cluster::replicas::Motive;
 use ballast_cluster::{Node, Volume};
 
-use super::reason;
+use super::note;
 use crate::report::StatusReport;
 
 pub fn notes(seen: &StatusReport, notes: &mut Vec<api::HealthReason>) {
     if seen.state.is_planner_paused() {
         let message = "no repair, drain or other move begins until `ballastctl plan resume`";
-        notes.push(reason(api::ClusterHealth::Ok, "planner-paused", "", message.to_owned()));
+        notes.push(note("planner-paused", "", message.to_owned()));
     }
     // Most of the time no node needs the plan.
     let moves = std::cell::LazyCell::new(|| seen.moves());
@@ -34,7 +34,7 @@ fn goal(seen: &StatusReport, volume: &Volume, moves: &[Move]) -> Option<api::Hea
     let api::PlannedMove { volume: name, progress, .. } = seen.plan(next).moves.pop()?;
     let message =
         format!("volume {name} does not have the replicas that were asked for yet: {progress}");
-    Some(reason(api::ClusterHealth::Ok, "goal-waits", &name, message))
+    Some(note("goal-waits", &name, message))
 }
 
 fn drain(seen: &StatusReport, node: &Node, moves: &[Move]) -> api::HealthReason {
@@ -44,7 +44,7 @@ fn drain(seen: &StatusReport, node: &Node, moves: &[Move]) -> api::HealthReason 
         Some(_) => format!("node {name} is being drained; {left}"),
         None => format!("node {name} is drained: remove it, or `ballastctl node uncordon {name}`"),
     };
-    reason(api::ClusterHealth::Ok, "node-draining", name, message)
+    note("node-draining", name, message)
 }
 
 fn repair(seen: &StatusReport, node: &Node, moves: &[Move]) -> Option<api::HealthReason> {
@@ -60,5 +60,5 @@ fn repair(seen: &StatusReport, node: &Node, moves: &[Move]) -> Option<api::Healt
     };
     let (name, left) = (&node.name, seen.plan(own()));
     let message = format!("rebuilding the replicas of {name} on other nodes {when}; {left}");
-    Some(reason(api::ClusterHealth::Ok, "repair-planned", name, message))
+    Some(note("repair-planned", name, message))
 }

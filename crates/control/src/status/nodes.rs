@@ -5,39 +5,32 @@ use ballast_block::{NodeId, ShardId};
 use ballast_cluster::nodes::{self, Duty};
 use ballast_cluster::replicas::has_majority;
 use ballast_cluster::volumes::handle;
-use ballast_cluster::{ClusterState, NodeState};
+use ballast_cluster::{ClusterState, Node, NodeState};
 
-use super::reason;
+use super::{degraded, unavailable};
 use crate::report::StatusReport;
 
 /// Reports the shards that this node does not serve: refused, ended or absent.
-pub fn own_shards(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
-    let object = status_report.own.to_string();
-    for (shard, why) in &status_report.refused {
-        let (severity, code, message) = match *shard {
-            ShardId(0) => (
-                api::ClusterHealth::Unavailable,
-                "node-refused",
-                format!(
-                    "the cluster refuses this node, so it can't tell how the others are: {why}; ask another node \
-                     with --endpoint"
-                ),
-            ),
-            _ => (
-                api::ClusterHealth::Degraded,
-                "shard-refused",
-                format!("{shard} of this node is refused: {why}"),
-            ),
-        };
-        reasons.push(reason(severity, code, &object, message));
+pub fn own_shards(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let object = seen.own.to_string();
+    for (shard, why) in &seen.refused {
+        reasons.push(if *shard == ShardId(0) {
+            let message = format!(
+                "the cluster refuses this node, so it can't tell how the others are: {why}; ask \
+                 another node with --endpoint"
+            );
+            unavailable("node-refused", &object, message)
+        } else {
+            degraded("shard-refused", &object, format!("{shard} of this node is refused: {why}"))
+        });
     }
-    let state = &status_report.state;
+    let state = &seen.state;
     let is_spare = |shard| {
-        let mut pools = state.pools_of(status_report.own, shard).peekable();
+        let mut pools = state.pools_of(seen.own, shard).peekable();
         pools.peek().is_some() && pools.all(|pool| state.is_emptied(pool))
     };
-    for (shard, why) in status_report.ended.iter().filter(|(shard, _)| !is_spare(**shard)) {
-        let remedy = match state.pools_of(status_report.own, *shard).next() {
+    for (shard, why) in seen.ended.iter().filter(|(shard, _)| !is_spare(**shard)) {
+        let remedy = match state.pools_of(seen.own, *shard).next() {
             Some(_) => "or abandon its pool: `ballastctl pool replace`".to_owned(),
             None => format!("after `ballastd format --shard {}` if the disk is new", shard.0),
         };
@@ -45,33 +38,26 @@ pub fn own_shards(status_report: &StatusReport, reasons: &mut Vec<api::HealthRea
             "{shard} of this node has ended, its other shards go on: {why}. See to its disk and \
              restart the node, {remedy}"
         );
-        reasons.push(reason(api::ClusterHealth::Degraded, "shard-ended", &object, message));
+        reasons.push(degraded("shard-ended", &object, message));
     }
 }
 
 /// Reports configured nodes that have not joined, or joined under another name.
-pub fn configured(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+pub fn configured(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     // Until it has joined, this node knows nothing about the others.
-    let has_joined = status_report.state.node(status_report.own).is_some();
-    let known = status_report
-        .members
-        .all()
-        .filter(|contact| has_joined || contact.node == status_report.own);
+    let has_joined = seen.state.node(seen.own).is_some();
+    let known = seen.members.all().filter(|contact| has_joined || contact.node == seen.own);
     for listed in known {
         let (name, id) = (&listed.name, listed.node);
-        let (code, message) = match status_report.state.node(id) {
-            None if id == status_report.own => {
-                let why = status_report
-                    .members
-                    .all()
-                    .find_map(|contact| refusal(status_report, contact.node));
+        let (code, message) = match seen.state.node(id) {
+            None if id == seen.own => {
+                let why = seen.members.all().find_map(|contact| refusal(seen, contact.node));
                 let why = why.unwrap_or("if that lasts, its log says why");
                 ("node-missing", format!("this node, {name}, has not joined yet: {why}"))
             }
             None => {
                 let address = &listed.peer_address;
-                let why =
-                    refusal(status_report, id).unwrap_or("start it, or check the network between");
+                let why = refusal(seen, id).unwrap_or("start it, or check the network between");
                 ("node-missing", format!("node {name}, at {address}, has never joined: {why}"))
             }
             Some(known) if known.name != *name => (
@@ -84,102 +70,93 @@ pub fn configured(status_report: &StatusReport, reasons: &mut Vec<api::HealthRea
             ),
             Some(_) => continue,
         };
-        reasons.push(reason(api::ClusterHealth::Degraded, code, name, message));
+        reasons.push(degraded(code, name, message));
     }
 }
 
 /// Reports live nodes that can't reach each other: one more failure may then cost the majority.
-pub fn links(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
-    let Some(reports) = status_report.reports().get(&ShardId(0)) else { return };
+pub fn links(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let Some(reports) = seen.reports().get(&ShardId(0)) else { return };
     for (&from, report) in reports {
         let lacks = |to: &&NodeId| **to != from && !report.links.contains(&to.0);
-        let joined = reports.keys().filter(|to| status_report.state.node(**to).is_some());
-        let lacking: Vec<&str> =
-            joined.filter(lacks).map(|&to| status_report.name_of(to)).collect();
-        if !lacking.is_empty() && status_report.state.node(from).is_some() {
-            let (name, others) = (status_report.name_of(from), lacking.join(" and "));
+        let joined = reports.keys().filter(|to| seen.state.node(**to).is_some());
+        let lacking: Vec<&str> = joined.filter(lacks).map(|&to| seen.name_of(to)).collect();
+        if !lacking.is_empty() && seen.state.node(from).is_some() {
+            let (name, others) = (seen.name_of(from), lacking.join(" and "));
             let message = format!(
                 "node {name} has no link to {others}, and both answer: see the addresses in its configuration, its \
                  log, and the network between"
             );
-            reasons.push(reason(api::ClusterHealth::Degraded, "link-down", name, message));
+            reasons.push(degraded("link-down", name, message));
         }
     }
 }
 
 /// Reports a second cluster with the same id. Both report it, as neither can tell which is wanted.
-pub fn other_cluster(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
-    let mut reports = status_report.reports().get(&ShardId(0)).into_iter().flatten();
+pub fn other_cluster(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let mut reports = seen.reports().get(&ShardId(0)).into_iter().flatten();
     if let Some((&node, _)) = reports.find(|(_, report)| report.meets_other_cluster) {
         let message = format!(
             "two clusters were made with the same `cluster`, and hosts may reach either: node {} \
              meets nodes of the other. Volumes in this one: {}; ask the other's nodes, too, and keep \
              the cluster that has yours (docs/guide/trouble.md)",
-            status_report.name_of(node),
-            status_report.state.volumes().filter(|volume| !volume.headless).count()
+            seen.name_of(node),
+            seen.state.volumes().filter(|volume| !volume.headless).count()
         );
-        reasons.push(reason(api::ClusterHealth::Degraded, "two-clusters", "", message));
+        reasons.push(degraded("two-clusters", "", message));
     }
 }
 
 /// Why this node has no link to a node that accepts its connections.
-fn refusal(status_report: &StatusReport, node: NodeId) -> Option<&str> {
-    status_report.node_report(status_report.own)?.refusals.get(&node.0).map(String::as_str)
+fn refusal(seen: &StatusReport, node: NodeId) -> Option<&str> {
+    seen.node_report(seen.own)?.refusals.get(&node.0).map(String::as_str)
 }
 
 /// Reports nodes that have joined but are now down or refused.
-pub fn absent(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
-    let (answering, needed) = status_report.answering_and_needed();
-    for node in status_report.state.nodes() {
-        let (name, address) = (&node.name, &node.peer_address);
-        let is_configured = status_report.members.get(node.id).is_some();
-        let (code, problem) = match (
-            status_report.node_report(node.id),
-            refusal(status_report, node.id),
-        ) {
-            _ if node.duty == Duty::Leaving => (
-                "node-leaving",
-                format!(
-                    "is being removed, which waits for {}",
-                    removal_waits_for(&status_report.state, node.id)
-                ),
-            ),
-            (Some(report), _) if report.not_accepted.is_empty() => continue,
-            (Some(report), _) => {
+pub fn absent(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    for node in seen.state.nodes() {
+        let (code, problem) = match seen.node_report(node.id) {
+            _ if node.duty == Duty::Leaving => {
+                let awaited = removal_waits_for(&seen.state, node.id);
+                ("node-leaving", format!("is being removed, which waits for {awaited}"))
+            }
+            Some(report) if report.not_accepted.is_empty() => continue,
+            Some(report) => {
                 ("node-refused", format!("runs, and is not accepted: {}", report.not_accepted))
             }
-            (None, Some(why)) => ("node-down", format!("runs, and has no link to this one: {why}")),
-            (None, None) if node.state == NodeState::Registered => (
-                "node-down",
-                format!(
-                    "has begun to join, and does not answer at {address}: see its log, or abandon it with `ballastctl node remove {name}`"
-                ),
-            ),
-            (None, None) if node.maintenance.is_some() => {
-                ("node-down", "is down for maintenance: start it when that is done".to_owned())
-            }
-            (None, None) if node.replacing => ("node-down", "waits for its new pool".to_owned()),
-            (None, None) if !is_configured => (
-                "node-down",
-                "is not in the configuration with which the answering node was started: restart \
-                 the answering node, with all nodes in its file"
-                    .to_owned(),
-            ),
-            (None, None) if answering < needed => (
-                "node-down",
-                format!("does not answer at {address}: start it, or check the network between"),
-            ),
-            (None, None) => (
-                "node-down",
-                format!(
-                    "does not answer at {address}: start it, or check the network between; if its disk is \
-                     gone for good, `ballastctl pool replace --node {name}`; if the machine is, \
-                     `ballastctl node remove {name} --dead`"
-                ),
-            ),
+            None => ("node-down", why_down(seen, node)),
         };
-        let message = format!("node {name} {problem}");
-        reasons.push(reason(api::ClusterHealth::Degraded, code, name, message));
+        reasons.push(degraded(code, &node.name, format!("node {} {problem}", node.name)));
+    }
+}
+
+/// The end of a sentence about a node that sends no report, with the remedy.
+fn why_down(seen: &StatusReport, node: &Node) -> String {
+    let (name, address) = (&node.name, &node.peer_address);
+    let (answering, needed) = seen.answering_and_needed();
+    if let Some(why) = refusal(seen, node.id) {
+        format!("runs, and has no link to this one: {why}")
+    } else if node.state == NodeState::Registered {
+        format!(
+            "has begun to join, and does not answer at {address}: see its log, or abandon it with \
+             `ballastctl node remove {name}`"
+        )
+    } else if node.maintenance.is_some() {
+        "is down for maintenance: start it when that is done".to_owned()
+    } else if node.replacing {
+        "waits for its new pool".to_owned()
+    } else if seen.members.get(node.id).is_none() {
+        "is not in the configuration with which the answering node was started: restart the \
+         answering node, with all nodes in its file"
+            .to_owned()
+    } else if answering < needed {
+        format!("does not answer at {address}: start it, or check the network between")
+    } else {
+        format!(
+            "does not answer at {address}: start it, or check the network between; if its disk is \
+             gone for good, `ballastctl pool replace --node {name}`; if the machine is, \
+             `ballastctl node remove {name} --dead`"
+        )
     }
 }
 

@@ -5,21 +5,25 @@ use ballast_block::ShardId;
 use ballast_block::show::show_size;
 use ballast_cluster::health::{Provisioning, Role};
 use ballast_cluster::{Pool, PoolState, Replica, ReplicaState};
-
 use ballast_node::offline::format::disk_for;
 
-use super::reason;
+use super::degraded;
 use crate::report::StatusReport;
 
 /// A pool with less free space than this percentage is nearly full. Matches the alert rule.
-pub const NEARLY_FULL_PERCENT: u64 = 15;
+const NEARLY_FULL_PERCENT: u64 = 15;
+
+/// The size of the smallest disk whose pool holds `data_bytes` without being nearly full.
+pub fn least_disk_bytes(data_bytes: u64) -> u64 {
+    disk_for(data_bytes.saturating_mul(100) / (100 - NEARLY_FULL_PERCENT))
+}
 
 /// The remedy for volumes whose lost replica on a replaced pool has not been rebuilt.
-fn lost_volumes(status_report: &StatusReport, pool: &Pool) -> String {
+fn lost_volumes(seen: &StatusReport, pool: &Pool) -> String {
     let mut gone = Vec::new();
     let mut left = Vec::new();
-    for volume in status_report.state.volumes() {
-        let all: Vec<&Replica> = status_report.counted(volume).collect();
+    for volume in seen.state.volumes() {
+        let all: Vec<&Replica> = seen.counted(volume).collect();
         let is_lost = |replica: &&&Replica| replica.state == ReplicaState::Lost;
         if !all.iter().any(|replica| replica.pool == pool.id && replica.state == ReplicaState::Lost)
         {
@@ -27,9 +31,7 @@ fn lost_volumes(status_report: &StatusReport, pool: &Pool) -> String {
         }
         match all.iter().filter(is_lost).count() {
             lost if lost == all.len() => gone.push(volume.name.as_str()),
-            lost if lost * 2 >= all.len()
-                && status_report.leader(volume.part.group_id).is_none() =>
-            {
+            lost if lost * 2 >= all.len() && seen.leader(volume.part.group_id).is_none() => {
                 left.push(volume.name.as_str())
             }
             _ => {}
@@ -53,8 +55,8 @@ fn lost_volumes(status_report: &StatusReport, pool: &Pool) -> String {
 }
 
 /// The remedy for a lost pool that has no successor yet.
-fn next_pool(status_report: &StatusReport, pool: &Pool) -> String {
-    let node = status_report.state.node(pool.node).filter(|_| pool.shard == ShardId(0));
+fn next_pool(seen: &StatusReport, pool: &Pool) -> String {
+    let node = seen.state.node(pool.node).filter(|_| pool.shard == ShardId(0));
     match node.filter(|node| node.replacing) {
         Some(node) => format!(
             "it was abandoned; on {}, with the disk that is to take its place: `ballastd format --config FILE --replacement \
@@ -67,44 +69,44 @@ fn next_pool(status_report: &StatusReport, pool: &Pool) -> String {
 }
 
 /// Reports a pool that is lost, failed, full or nearly full.
-pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::HealthReason>) {
+pub fn pool(seen: &StatusReport, pool: &Pool, reasons: &mut Vec<api::HealthReason>) {
     let id = pool.id.to_string();
-    let (on, shard) = (status_report.name_of(pool.node), pool.shard);
+    let (on, shard) = (seen.name_of(pool.node), pool.shard);
     let mut add = |code: &str, message: String| {
-        let reason = reason(api::ClusterHealth::Degraded, code, &id, message);
+        let reason = degraded(code, &id, message);
         reasons.push(api::HealthReason { node: pool.node.0, ..reason });
     };
     // Its disk may be pulled at any time.
-    if status_report.state.is_emptied(pool) {
+    if seen.state.is_emptied(pool) {
         return;
     }
-    match status_report.pool_state(pool) {
-        PoolState::Lost if ballast_cluster::nodes::is_leaving(&status_report.state, pool.node) => {}
+    match seen.pool_state(pool) {
+        PoolState::Lost if ballast_cluster::nodes::is_leaving(&seen.state, pool.node) => {}
         PoolState::Lost => {
             let lost = |r: &&Replica| r.pool == pool.id && r.state == ReplicaState::Lost;
             let serves = |other: &Pool| other.state != PoolState::Lost;
-            let remedy = match status_report.state.pools_of(pool.node, pool.shard).any(serves) {
+            let remedy = match seen.state.pools_of(pool.node, pool.shard).any(serves) {
                 // The pool was replaced. Any replicas left in it are of volumes without a majority.
-                true if !status_report.state.replicas_on(pool.node).any(|r| lost(&r)) => return,
-                true => lost_volumes(status_report, pool),
-                false => next_pool(status_report, pool),
+                true if !seen.state.replicas_on(pool.node).any(|r| lost(&r)) => return,
+                true => lost_volumes(seen, pool),
+                false => next_pool(seen, pool),
             };
             let text = format!("pool {id} of {on} is lost and never serves again: {remedy}");
             add("pool-lost", text);
             return;
         }
-        PoolState::Failed => add("pool-failed", failed(status_report, pool)),
+        PoolState::Failed => add("pool-failed", failed(seen, pool)),
         _ => {}
     }
-    let name = match status_report.state.pools_on(pool.node).all(|other| other.shard == shard) {
+    let name = match seen.state.pools_on(pool.node).all(|other| other.shard == shard) {
         true => format!("the pool of {on}"),
         false => format!("the pool of {on} on {shard}"),
     };
-    if let Some(text) = too_small(status_report, pool) {
+    if let Some(text) = too_small(seen, pool) {
         return add("pool-too-small", format!("{name} {text}"));
     }
-    let free = status_report.free_bytes(pool);
-    let held = match status_report.snapshot_bytes(pool) {
+    let free = seen.free_bytes(pool);
+    let held = match seen.snapshot_bytes(pool) {
         0 => String::new(),
         bytes => format!(
             "; snapshots hold {} of it, and keep what is overwritten or trimmed: delete the oldest (HELD in \
@@ -125,11 +127,11 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
     }
 }
 
-fn failed(status_report: &StatusReport, pool: &Pool) -> String {
-    let (id, on, shard) = (pool.id, status_report.name_of(pool.node), pool.shard);
-    let why = status_report.shard_report(pool.place()).filter(|report| report.is_stand_in);
+fn failed(seen: &StatusReport, pool: &Pool) -> String {
+    let (id, on, shard) = (pool.id, seen.name_of(pool.node), pool.shard);
+    let why = seen.shard_report(pool.place()).filter(|report| report.is_stand_in);
     let why = why.map_or_default(|report| format!(" ({})", report.pool_failure));
-    match status_report.is_silent(pool) && pool.state == PoolState::Ok {
+    match seen.is_silent(pool) && pool.state == PoolState::Ok {
         true => format!(
             "pool {id} ({shard}) of {on} does not answer, and its node does: it is being \
              opened, or was refused, or has failed; that node's log and `ballastctl \
@@ -144,19 +146,18 @@ fn failed(status_report: &StatusReport, pool: &Pool) -> String {
 }
 
 /// Describes a pool that can't hold the replicas that are to be rebuilt on it.
-pub fn too_small(status_report: &StatusReport, pool: &Pool) -> Option<String> {
+pub fn too_small(seen: &StatusReport, pool: &Pool) -> Option<String> {
     let is_unfilled = |replica: &Replica| {
-        let Some(live) = status_report.report(replica) else { return false };
-        live.cramped || live.role() == Role::Learner || status_report.rebuild(replica).is_some()
+        let Some(live) = seen.report(replica) else { return false };
+        live.cramped || live.role() == Role::Learner || seen.rebuild(replica).is_some()
     };
     // Usually all replicas are filled, and what follows looks up every volume of the pool.
-    status_report
-        .state
+    seen.state
         .replicas_on(pool.node)
         .find(|replica| replica.pool == pool.id && is_unfilled(replica))?;
-    let (holds, needs) = (pool.space.capacity_bytes, status_report.needed_bytes(pool));
-    (needs > holds && status_report.needed_on(pool).any(is_unfilled)).then(|| {
-        let disk = disk_for(needs.saturating_mul(100) / (100 - NEARLY_FULL_PERCENT));
+    let (holds, needs) = (pool.space.capacity_bytes, seen.needed_bytes(pool));
+    (needs > holds && seen.needed_on(pool).any(is_unfilled)).then(|| {
+        let disk = least_disk_bytes(needs);
         format!(
             "holds {} and its replicas need {}, so they can't be rebuilt: stop the node, and enlarge its disk to \
              at least {}, or replace it (`ballastctl pool replace`)",
@@ -168,10 +169,9 @@ pub fn too_small(status_report: &StatusReport, pool: &Pool) -> Option<String> {
 }
 
 /// Reports overcommitment beyond the limit, which follows from losing pools or lowering the limit.
-pub fn provisioned(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
-    let now = Provisioning::of(&status_report.state);
-    let Some(percent) = status_report.overcommit_percent.filter(|&percent| now.is_beyond(percent))
-    else {
+pub fn provisioned(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let now = Provisioning::of(&seen.state);
+    let Some(percent) = seen.overcommit_percent.filter(|&percent| now.is_beyond(percent)) else {
         return;
     };
     let (provisioned, capacity) = (show_size(now.provisioned), show_size(now.capacity));
@@ -179,5 +179,5 @@ pub fn provisioned(status_report: &StatusReport, reasons: &mut Vec<api::HealthRe
         "volumes are provisioned with {provisioned} on pools of {capacity}, and volumes.overcommit_percent is {percent}: \
          add pools or delete volumes before they fill up"
     );
-    reasons.push(reason(api::ClusterHealth::Degraded, "overcommitted", "", message));
+    reasons.push(degraded("overcommitted", "", message));
 }

@@ -1,7 +1,6 @@
 //! Notices volumes whose creation, change of replicas or deletion gets no further, whatever the
 //! cause, by comparing one status with the last.
 
-use ballast_env::clock::Instant;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -10,11 +9,12 @@ use ballast_api::v1 as api;
 use ballast_block::VolumeId;
 use ballast_block::show::show_seconds;
 use ballast_cluster::replicas::{Stage, other_pool};
-use ballast_cluster::{Replica, ReplicaState, Volume, VolumePhase};
-
-use super::reason;
-use crate::report::StatusReport;
 use ballast_cluster::volumes::handle;
+use ballast_cluster::{Replica, ReplicaState, Volume, VolumePhase};
+use ballast_env::clock::Instant;
+
+use super::degraded;
+use crate::report::StatusReport;
 
 const STUCK_AFTER: Duration = Duration::from_mins(1);
 
@@ -91,7 +91,7 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
         let (work, causes) = (work(seen, volume).unwrap_or_default(), causes.join("; "));
         let message =
             format!("the {work} of volume {name} has made no progress for {lasts}: {causes}");
-        reasons.push(reason(api::ClusterHealth::Degraded, "no-progress", &name, message));
+        reasons.push(degraded("no-progress", &name, message));
     }
 }
 

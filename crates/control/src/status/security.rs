@@ -9,7 +9,7 @@ use ballast_cluster::health::SecurityV1;
 use ballast_cluster::security::{Traffic, revoked_nodes};
 use ballast_secure::NVME_KEY;
 
-use super::reason;
+use super::{note, reason};
 use crate::report::StatusReport;
 
 /// What a node says, if it answers.
@@ -67,7 +67,6 @@ fn lacks_nvme_key(seen: &StatusReport, node: NodeId) -> bool {
         && keys.all(|key| key.id().name != NVME_KEY)
 }
 
-/// The message about that.
 pub fn nvme_key_missing(node: &str) -> String {
     format!(
         "{node} lacks the key nvme: put the other nodes' file into its folder `keys`, and wait 10 \
@@ -113,19 +112,17 @@ pub fn open(seen: &StatusReport) -> Option<(api::HealthReason, bool)> {
     (!open.is_empty()).then_some((reason, is_on_purpose))
 }
 
-/// The notes of a status.
 pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
     if seen.node_report(seen.own).is_none_or(|own| own.security.is_none()) {
         return Vec::new();
     }
-    let note = |code, object: &str, message| reason(api::ClusterHealth::Ok, code, object, message);
     let reports = reports(seen);
     let plain = plain_text(seen, &reports).into_iter();
     let mut notes = Vec::from_iter(plain.map(|(object, text)| note("plain-text", object, text)));
-    for (name, it) in reports.iter().filter(|(_, report)| !report.problem.is_empty()) {
+    for (name, report) in reports.iter().filter(|(_, report)| !report.problem.is_empty()) {
         let message = format!(
             "node {name} keeps its last certificate, and could not start now: {}",
-            it.problem
+            report.problem
         );
         notes.push(note("certificate-unusable", name, message));
     }

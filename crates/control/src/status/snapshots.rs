@@ -4,29 +4,24 @@ use std::collections::BTreeMap;
 
 use ballast_api::v1 as api;
 use ballast_block::show::{show_seconds, show_size};
+use ballast_cluster::volumes::handle;
 use ballast_cluster::{SnapshotPhase, Volume, VolumePhase};
 
-use super::reason;
 use super::volumes::rests_on_damaged_map;
+use super::{degraded, note};
 use crate::report::StatusReport;
 use crate::report::ancestry::{api_progress, label};
-use ballast_cluster::volumes::handle;
 
 /// How long a snapshot must wait for its cut to be reported. Far more than an election takes, and
 /// than clocks differ unnoticed.
 const CUTTING_MIN_MS: u64 = 30_000;
 
-/// Adds the status reasons for snapshots and bases.
-pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
-    bases(status_report, reasons);
-    reasons.extend(
-        rewrites(status_report).filter(|reason| reason.severity() != api::ClusterHealth::Ok),
-    );
-    for (volume, snapshot) in
-        status_report.state.snapshots().filter(|(_, snapshot)| snapshot.is_listed())
-    {
+pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    bases(seen, reasons);
+    reasons.extend(rewrites(seen).filter(|reason| reason.severity() != api::ClusterHealth::Ok));
+    for (volume, snapshot) in seen.state.snapshots().filter(|(_, snapshot)| snapshot.is_listed()) {
         let (name, waits_ms) =
-            (&snapshot.name, status_report.wall_ms().saturating_sub(snapshot.created_at_ms));
+            (&snapshot.name, seen.wall_ms().saturating_sub(snapshot.created_at_ms));
         let (code, message) = match snapshot.phase {
             SnapshotPhase::Cutting if waits_ms >= CUTTING_MIN_MS => (
                 "snapshot-waits",
@@ -46,16 +41,14 @@ pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
             ),
             _ => continue,
         };
-        reasons.push(reason(api::ClusterHealth::Degraded, code, name, message));
+        reasons.push(degraded(code, name, message));
     }
 }
 
 /// Adds the notes on rollbacks and flattens that go on, and on space that a flatten would free.
-pub fn notes(status_report: &StatusReport, notes: &mut Vec<api::HealthReason>) {
-    notes.extend(
-        rewrites(status_report).filter(|reason| reason.severity() == api::ClusterHealth::Ok),
-    );
-    let state = &status_report.state;
+pub fn notes(seen: &StatusReport, notes: &mut Vec<api::HealthReason>) {
+    notes.extend(rewrites(seen).filter(|reason| reason.severity() == api::ClusterHealth::Ok));
+    let state = &seen.state;
     for clone in
         state.volumes().filter(|volume| volume.is_live() && volume.rewrites.flatten.is_none())
     {
@@ -80,15 +73,15 @@ pub fn notes(status_report: &StatusReport, notes: &mut Vec<api::HealthReason>) {
             "volume {name} keeps deleted snapshots of up to {size} in use, also where it has \
              overwritten them: {remedy}"
         );
-        notes.push(reason(api::ClusterHealth::Ok, "source-kept", name, message));
+        notes.push(note("source-kept", name, message));
     }
 }
 
 /// One line for each volume that is being rolled back or flattened.
-fn rewrites(status_report: &StatusReport) -> impl Iterator<Item = api::HealthReason> {
-    let open = status_report.state.volumes().filter(|volume| volume.rewrites.open().is_some());
+fn rewrites(seen: &StatusReport) -> impl Iterator<Item = api::HealthReason> {
+    let open = seen.state.volumes().filter(|volume| volume.rewrites.open().is_some());
     open.map(|volume| {
-        let leader = status_report.leader(volume.part.group_id);
+        let leader = seen.leader(volume.part.group_id);
         rewrite(volume, leader.map(|(_, report)| api_progress(volume, report).unwrap_or_default()))
     })
 }
@@ -105,44 +98,49 @@ fn rewrite(volume: &Volume, progress: Option<api::RewriteProgress>) -> api::Heal
             ),
             None => ("flattening", "is being flattened".to_owned(), format!("flatten {name}")),
         };
-    let (severity, code, state) = match progress {
-        None => {
-            (api::ClusterHealth::Ok, code, "it waits for the volume to have a leader".to_owned())
-        }
-        Some(api::RewriteProgress { damaged_offset: Some(offset), .. }) => (
-            api::ClusterHealth::Degraded,
-            "rewrite-damaged",
-            format!(
-                "no replica that answers can read the block at byte {offset}; start the volume's other \
-                 nodes, or leave zeroes there with `ballastctl volume {command} --skip-damaged`"
-            ),
-        ),
-        Some(api::RewriteProgress { waits_for_space: true, .. }) => (
-            api::ClusterHealth::Degraded,
-            "rewrite-waits",
-            "a pool is full; it goes on when snapshots or volumes there are deleted".to_owned(),
-        ),
-        Some(api::RewriteProgress { percent, written_bytes, .. }) => (
-            api::ClusterHealth::Ok,
-            code,
-            format!("{percent}%, {} written", show_size(written_bytes)),
-        ),
+    let subject = format!("volume {name} {what}");
+    let Some(progress) = progress else {
+        return note(code, name, format!("{subject}: it waits for the volume to have a leader"));
     };
-    reason(severity, code, name, format!("volume {name} {what}: {state}"))
+    let skip = format!("leave zeroes there with `ballastctl volume {command} --skip-damaged`");
+    rewrite_under_way(code, name, &subject, progress, &skip)
+}
+
+/// The reason for a rollback, a flatten or a rekey that its leader reports on. It is a note with
+/// `code` unless the rewrite is stuck. `last_resort` gets the rewrite past a damaged block.
+pub fn rewrite_under_way(
+    code: &str,
+    volume: &str,
+    subject: &str,
+    progress: api::RewriteProgress,
+    last_resort: &str,
+) -> api::HealthReason {
+    if let Some(offset) = progress.damaged_offset {
+        let message = format!(
+            "{subject}: no replica that answers can read the block at byte {offset}; start the \
+             volume's other nodes, or {last_resort}"
+        );
+        degraded("rewrite-damaged", volume, message)
+    } else if progress.waits_for_space {
+        let state = "a pool is full; it goes on when snapshots or volumes there are deleted";
+        degraded("rewrite-waits", volume, format!("{subject}: {state}"))
+    } else {
+        let written = show_size(progress.written_bytes);
+        note(code, volume, format!("{subject}: {}%, {written} written", progress.percent))
+    }
 }
 
 /// Reports each replica of a source that clones beside it wait for.
-fn bases(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+fn bases(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     let mut waiting = BTreeMap::new();
-    for clone in status_report.state.volumes() {
-        let Some(source) = clone.base().and_then(|base| status_report.state.volume(base.volume))
-        else {
+    for clone in seen.state.volumes() {
+        let Some(source) = clone.base().and_then(|base| seen.state.volume(base.volume)) else {
             continue;
         };
-        for replica in status_report.counted(clone) {
+        for replica in seen.counted(clone) {
             // A damaged map of the source has a reason of its own, and may never be rebuilt.
-            if status_report.report(replica).is_some_and(|report| report.base_missing)
-                && !rests_on_damaged_map(status_report, clone, replica.node)
+            if seen.report(replica).is_some_and(|report| report.base_missing)
+                && !rests_on_damaged_map(seen, clone, replica.node)
             {
                 *waiting.entry((handle(source), label(source), replica.node)).or_insert(0_u32) += 1;
             }
@@ -153,9 +151,9 @@ fn bases(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
             "clones of volume {name} ({clones}) can't be read on {} until its replica there is rebuilt: \
              keep its other nodes running. If a recovery has lost their snapshot \
              (`ballastctl snapshot list --all`), delete them instead",
-            status_report.name_of(node)
+            seen.name_of(node)
         );
-        reasons.push(reason(api::ClusterHealth::Degraded, "base-missing", &source, message));
+        reasons.push(degraded("base-missing", &source, message));
     }
 }
 

@@ -2,12 +2,12 @@
 //!
 //! This covers those that catch up from the log. A leader reports on its resyncs itself.
 
-use ballast_env::clock::Instant;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use ballast_block::ReplicaId;
+use ballast_env::clock::Instant;
 
 use crate::report::StatusReport;
 
@@ -20,21 +20,16 @@ pub struct Standstills(Mutex<BTreeMap<ReplicaId, (u64, Instant)>>);
 
 impl Standstills {
     /// The replicas that have stood still for long, and for how long.
-    pub fn watch(
-        &self,
-        status_report: &StatusReport,
-        now: Instant,
-    ) -> BTreeMap<ReplicaId, Duration> {
+    pub fn watch(&self, seen: &StatusReport, now: Instant) -> BTreeMap<ReplicaId, Duration> {
         let mut known = self.0.lock().expect("a panic ends the process");
-        let behind = status_report.state.replicas().filter_map(|replica| {
-            let (own, (_, leader)) =
-                (status_report.report(replica)?, status_report.leader(replica.group_id)?);
-            let lacks = own.last_index < leader.last_index && !status_report.in_sync(replica);
+        let behind = seen.state.replicas().filter_map(|replica| {
+            let (own, (_, leader)) = (seen.report(replica)?, seen.leader(replica.group_id)?);
+            let lacks = own.last_index < leader.last_index && !seen.in_sync(replica);
             // Between two attempts of a resync the log has stood still, but the replica has not.
-            let is_resynced = || status_report.rebuild(replica).is_some();
+            let is_resynced = || seen.rebuild(replica).is_some();
             let same = known.get(&replica.id).filter(|(last, _)| *last == own.last_index);
-            let seen = same.copied().unwrap_or((own.last_index, now));
-            (lacks && !is_resynced()).then_some((replica.id, seen))
+            let mark = same.copied().unwrap_or((own.last_index, now));
+            (lacks && !is_resynced()).then_some((replica.id, mark))
         });
         *known = behind.collect();
         let lasts = known.iter().map(|(&id, &(_, since))| (id, now.since(since)));

@@ -7,13 +7,13 @@ use ballast_api::v1 as api;
 use ballast_block::NodeId;
 use ballast_block::show::show_seconds;
 use ballast_cluster::health::{Redundancy, Role};
+use ballast_cluster::volumes::handle;
 use ballast_cluster::{Replica, ReplicaState, Volume};
 use ballast_node::groups::ReplicaReportV1;
 
 use super::pools::too_small;
-use super::{doubts, reason};
+use super::{degraded, doubts, unavailable};
 use crate::report::{StatusReport, count};
-use ballast_cluster::volumes::handle;
 
 /// How long a write must wait for space to be reported. Shorter waits are normal in a busy pool.
 const WAITS_MIN: Duration = Duration::from_secs(5);
@@ -24,85 +24,60 @@ pub const UNAVAILABLE: &str = "volume-unavailable";
 const DIVERGED: &str = "it has diverged, with acknowledged writes that the volume has lost: export it \
     if you need them, then move it or replace its pool (docs/guide/trouble.md)";
 
-/// Adds the status reasons for every volume.
-pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
-    for volume in status_report.state.volumes() {
+pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    for volume in seen.state.volumes() {
         let why = match volume.trashed {
             Some(_) => Some("is in the trash"),
             None => volume.headless.then_some("is deleted, and stays for its snapshots and clones"),
         };
-        for mut reason in of_one(status_report, volume) {
+        for mut reason in of_one(seen, volume) {
             reason.message.extend(why.map(|why| format!(" (it is {}, which {why})", volume.name)));
             reasons.push(reason);
         }
     }
 }
 
-/// The status reasons for one volume.
-pub fn of_one(status_report: &StatusReport, volume: &Volume) -> Vec<api::HealthReason> {
+pub fn of_one(seen: &StatusReport, volume: &Volume) -> Vec<api::HealthReason> {
     let (name, mut reasons) = (&handle(volume), Vec::new());
-    match status_report.redundancy(volume) {
+    match seen.redundancy(volume) {
         Redundancy::Unavailable => {
-            reasons.extend(doubts::of_group(status_report, volume.part.group_id, Some(name)));
-            reasons.extend(doubts::of_survivor(status_report, volume.part.group_id, name));
-            let message = unavailable(status_report, volume);
-            reasons.push(reason(api::ClusterHealth::Unavailable, UNAVAILABLE, name, message));
+            reasons.extend(doubts::of_group(seen, volume.part.group_id, Some(name)));
+            reasons.extend(doubts::of_survivor(seen, volume.part.group_id, name));
+            let message = why_unavailable(seen, volume);
+            reasons.push(unavailable(UNAVAILABLE, name, message));
         }
-        Redundancy::Degraded => reasons.push(reason(
-            api::ClusterHealth::Degraded,
-            "volume-degraded",
-            name,
-            degraded(status_report, volume),
-        )),
+        Redundancy::Degraded => {
+            reasons.push(degraded("volume-degraded", name, why_degraded(seen, volume)))
+        }
         // Without a quorum, this node may not have learnt that a new volume became ready.
         Redundancy::Unknown => {
-            reasons.extend(doubts::of_group(status_report, volume.part.group_id, Some(name)));
+            reasons.extend(doubts::of_group(seen, volume.part.group_id, Some(name)));
         }
         Redundancy::Ok => {}
     }
     for add in [stalled, map_unreadable, map_damaged, waiting, scrubbed] {
-        add(status_report, volume, &mut reasons);
+        add(seen, volume, &mut reasons);
     }
     reasons
 }
 
 /// Describes a volume's missing or lagging replicas and their progress.
-fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
+fn why_degraded(seen: &StatusReport, volume: &Volume) -> String {
     let mut nodes = BTreeSet::new();
-    if let Some(second) = status_report.counted(volume).find(|replica| !nodes.insert(replica.node))
-    {
-        let (name, on) = (handle(volume), status_report.name_of(second.node));
+    if let Some(second) = seen.counted(volume).find(|replica| !nodes.insert(replica.node)) {
+        let (name, on) = (handle(volume), seen.name_of(second.node));
         return format!("volume {name} has two replicas on {on}: see `ballastctl plan`");
     }
     let describe = |replica: &Replica| {
-        let how = match (status_report.rebuild(replica), status_report.node_report(replica.node)) {
-            _ if status_report.report(replica).is_some_and(|report| report.diverged) => "has diverged".to_owned(),
-            _ if status_report.report(replica).is_some_and(|report| report.outvoted) => {
-                "has blocks that the others contradict, and does not lead".to_owned()
-            }
-            _ if stall(status_report, replica).is_some() => "is behind, and gets no further".to_owned(),
-            (Some(rebuild), _) => format!("is being rebuilt: {rebuild}"),
-            _ if replica.state == ReplicaState::Lost => "is lost with its pool".to_owned(),
-            (None, None) => "is away, and catches up by itself when its node is back".to_owned(),
-            (None, Some(_)) if status_report.report(replica).is_none() => "does not run".to_owned(),
-            _ if status_report.report(replica).is_some_and(|report| report.map_lost) => {
-                "has a damaged extent map".to_owned()
-            }
-            _ if rests_on_damaged_map(status_report, volume, replica.node) => {
-                "rests on a replica with a damaged extent map, and reads of the lost blocks fail there".to_owned()
-            }
-            _ if status_report.report(replica).is_some_and(|report| report.base_missing) => {
-                "waits for the replica of its source there".to_owned()
-            }
-            _ if volume.part.is_switching() => "does not count while the volume switches to other replicas".to_owned(),
-            _ if volume.part.replicas.len() == 1 => "is the only copy, and is not whole: see its node's log".to_owned(),
-            (None, Some(_)) => "is behind, and catches up by itself".to_owned(),
-        };
-        format!("its replica on {} {how}", status_report.name_of(replica.node))
+        format!(
+            "its replica on {} {}",
+            seen.name_of(replica.node),
+            why_lacking(seen, volume, replica)
+        )
     };
-    let lacking = status_report.counted(volume).filter(|replica| !status_report.is_good(replica));
+    let lacking = seen.counted(volume).filter(|replica| !seen.is_good(replica));
     let mut parts: Vec<String> = lacking.map(describe).collect();
-    let (has, wanted) = (count(status_report.counted(volume).count()), volume.replica_count);
+    let (has, wanted) = (count(seen.counted(volume).count()), volume.replica_count);
     if has < wanted {
         parts.push(format!(
             "it has {has} of {wanted} replicas, and gets the others when nodes with a lost pool have a new one"
@@ -111,25 +86,55 @@ fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
     format!("volume {}: {}", handle(volume), parts.join("; "))
 }
 
+/// The end of a sentence about a replica that is not good.
+fn why_lacking(seen: &StatusReport, volume: &Volume, replica: &Replica) -> String {
+    let why = match seen.report(replica) {
+        Some(live) if live.diverged => "has diverged",
+        Some(live) if live.outvoted => "has blocks that the others contradict, and does not lead",
+        _ if stall(seen, replica).is_some() => "is behind, and gets no further",
+        _ if let Some(rebuild) = seen.rebuild(replica) => {
+            return format!("is being rebuilt: {rebuild}");
+        }
+        _ if replica.state == ReplicaState::Lost => "is lost with its pool",
+        _ if seen.node_report(replica.node).is_none() => {
+            "is away, and catches up by itself when its node is back"
+        }
+        None => "does not run",
+        Some(live) if live.map_lost => "has a damaged extent map",
+        _ if rests_on_damaged_map(seen, volume, replica.node) => {
+            "rests on a replica with a damaged extent map, and reads of the lost blocks fail there"
+        }
+        Some(live) if live.base_missing => "waits for the replica of its source there",
+        _ if volume.part.is_switching() => {
+            "does not count while the volume switches to other replicas"
+        }
+        _ if volume.part.replicas.len() == 1 => {
+            "is the only copy, and is not whole: see its node's log"
+        }
+        _ => "is behind, and catches up by itself",
+    };
+    why.to_owned()
+}
+
 /// What keeps a volume from being used.
-fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
-    let all: Vec<&Replica> = status_report.counted(volume).collect();
+fn why_unavailable(seen: &StatusReport, volume: &Volume) -> String {
+    let all: Vec<&Replica> = seen.counted(volume).collect();
     let lost = all.iter().filter(|replica| replica.state == ReplicaState::Lost).count();
     let name = &handle(volume);
-    if status_report.is_locked(volume) {
+    if seen.is_locked(volume) {
         return format!(
             "volume {name} is encrypted, and no replica that answers has its key or that of its \
              source: its hosts wait until one has (`ballastctl key status`)"
         );
     }
-    let in_doubt = status_report.doubt(volume.part.group_id).map(|_| "write-in-doubt");
-    let awaits = status_report.awaited_survivor(volume.part.group_id).map(|_| "survivor-awaited");
-    let is_unloaded = unloaded(status_report, volume).next().map(|_| "map-unreadable");
+    let in_doubt = seen.doubt(volume.part.group_id).map(|_| "write-in-doubt");
+    let awaits = seen.awaited_survivor(volume.part.group_id).map(|_| "survivor-awaited");
+    let is_unloaded = unloaded(seen, volume).next().map(|_| "map-unreadable");
     if let Some(code) = in_doubt.or(awaits).or(is_unloaded) {
         return format!("volume {name} has no leader, and hosts wait: do what `{code}` says");
     }
     if volume.part.is_switching() {
-        return unavailable_in_switch(status_report, volume);
+        return unavailable_in_switch(seen, volume);
     }
     if lost == all.len() {
         let what = if volume.headless { "its snapshots and clones" } else { "the volume" };
@@ -146,19 +151,19 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
         );
     }
     let is_filling = |replica: &&&Replica| {
-        status_report.report(replica).is_some_and(|report| report.role() == Role::Learner)
+        seen.report(replica).is_some_and(|report| report.role() == Role::Learner)
     };
     let filling = all.iter().filter(is_filling).count();
-    let away = all.iter().filter(|replica| status_report.report(replica).is_none());
-    let away: Vec<&str> = away.map(|replica| status_report.name_of(replica.node)).collect();
-    if status_report.needs_stalled_voter(volume) {
+    let away = all.iter().filter(|replica| seen.report(replica).is_none());
+    let away: Vec<&str> = away.map(|replica| seen.name_of(replica.node)).collect();
+    if seen.needs_stalled_voter(volume) {
         let start = away.iter().map(|node| format!("start {node}, or ")).collect::<String>();
         return format!(
             "volume {name} has a majority only with a stalled replica, and hosts wait: {start}do what \
              `rebuild-stalled` says"
         );
     }
-    if let Some(why) = lacks_voters(status_report, volume).filter(|_| away.is_empty()) {
+    if let Some(why) = lacks_voters(seen, volume).filter(|_| away.is_empty()) {
         return format!(
             "volume {name} can't elect a leader, and hosts wait: {why}. Recover it from what is left with \
              `ballastd recover` (docs/guide/recover.md), and delete nothing"
@@ -190,10 +195,10 @@ fn without_leader(name: &str, all: usize, filling: usize, away: &[&str]) -> Stri
 }
 
 /// A switch needs a majority of the old replicas and one of the new.
-fn unavailable_in_switch(status_report: &StatusReport, volume: &Volume) -> String {
-    let members = status_report.with_joining(volume);
-    let away = members.filter(|replica| status_report.report(replica).is_none());
-    let away: Vec<&str> = away.map(|replica| status_report.name_of(replica.node)).collect();
+fn unavailable_in_switch(seen: &StatusReport, volume: &Volume) -> String {
+    let members = seen.with_joining(volume);
+    let away = members.filter(|replica| seen.report(replica).is_none());
+    let away: Vec<&str> = away.map(|replica| seen.name_of(replica.node)).collect();
     let remedy = match away.is_empty() {
         true => "one is being chosen, which takes some seconds".to_owned(),
         false => format!("start {}, or see docs/guide/recover.md", away.join(" and ")),
@@ -205,11 +210,9 @@ fn unavailable_in_switch(status_report: &StatusReport, volume: &Volume) -> Strin
 }
 
 /// Why a volume's replicas can't form a majority although all of them answer.
-fn lacks_voters(status_report: &StatusReport, volume: &Volume) -> Option<&'static str> {
-    let kept = status_report.counted(volume);
-    let kept = kept.filter(|replica| replica.state != ReplicaState::Lost);
+fn lacks_voters(seen: &StatusReport, volume: &Volume) -> Option<&'static str> {
     let live: Vec<&ReplicaReportV1> =
-        kept.filter_map(|replica| status_report.report(replica)).collect();
+        not_lost(seen, volume).filter_map(|replica| seen.report(replica)).collect();
     let newest = live.iter().max_by_key(|report| report.last_index)?;
     let is_left = |id: &&u64| live.iter().any(|report| report.replica == **id);
     let (voters, left) = (newest.voters.len(), newest.voters.iter().filter(is_left).count());
@@ -227,10 +230,10 @@ fn lacks_voters(status_report: &StatusReport, volume: &Volume) -> Option<&'stati
 }
 
 /// Why a replica that is behind gets no further, and what to do.
-fn stall(status_report: &StatusReport, replica: &Replica) -> Option<String> {
-    let live = status_report.report(replica).filter(|_| status_report.is_stalled(replica))?;
-    let stall = status_report.rebuild(replica).and_then(|rebuild| rebuild.stall);
-    let still = status_report.standing_still.get(&replica.id);
+fn stall(seen: &StatusReport, replica: &Replica) -> Option<String> {
+    let live = seen.report(replica).filter(|_| seen.is_stalled(replica))?;
+    let stall = seen.rebuild(replica).and_then(|rebuild| rebuild.stall);
+    let still = seen.standing_still.get(&replica.id);
     let still = still.map(|lasts| format!("no progress for {}", show_seconds(lasts.as_secs())));
     let what = stall.map(|stall| stall.to_string()).or(still);
     let space = "its pool has no space for it: delete or trim volumes there, or enlarge or replace the pool";
@@ -246,38 +249,44 @@ fn stall(status_report: &StatusReport, replica: &Replica) -> Option<String> {
 }
 
 /// Reports the replicas that are behind and get no further.
-fn stalled(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
+fn stalled(seen: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
     let describe = |replica: &Replica| {
-        Some(format!(
-            "on {}: {}",
-            status_report.name_of(replica.node),
-            stall(status_report, replica)?
-        ))
+        Some(format!("on {}: {}", seen.name_of(replica.node), stall(seen, replica)?))
     };
-    let parts: Vec<_> = status_report.counted(volume).filter_map(describe).collect();
+    let parts: Vec<_> = seen.counted(volume).filter_map(describe).collect();
     if !parts.is_empty() {
         let name = &handle(volume);
         let message = format!("the rebuild of volume {name} is stalled {}", parts.join("; and "));
-        reasons.push(reason(api::ClusterHealth::Degraded, "rebuild-stalled", name, message));
+        reasons.push(degraded("rebuild-stalled", name, message));
     }
 }
 
+/// The volume's replicas that count, without those that are lost with their pools.
+pub fn not_lost<'a>(
+    seen: &'a StatusReport,
+    volume: &'a Volume,
+) -> impl Iterator<Item = &'a Replica> {
+    seen.counted(volume).filter(|replica| replica.state != ReplicaState::Lost)
+}
+
+fn has_damaged_map(seen: &StatusReport, replica: &Replica) -> bool {
+    seen.report(replica).is_some_and(|live| live.map_lost)
+}
+
 /// Whether a clone reads through a replica on `node` whose extent map has lost blocks.
-pub fn rests_on_damaged_map(status_report: &StatusReport, clone: &Volume, node: NodeId) -> bool {
-    let below = |volume: &&Volume| status_report.state.volume(volume.base()?.volume);
+pub fn rests_on_damaged_map(seen: &StatusReport, clone: &Volume, node: NodeId) -> bool {
+    let below = |volume: &&Volume| seen.state.volume(volume.base()?.volume);
     let sources = std::iter::successors(below(&clone), below);
-    let replicas = sources.flat_map(|source| status_report.counted(source));
+    let replicas = sources.flat_map(|source| seen.counted(source));
     let mut here = replicas.filter(|replica| replica.node == node);
-    here.any(|replica| status_report.report(replica).is_some_and(|live| live.map_lost))
+    here.any(|replica| has_damaged_map(seen, replica))
 }
 
 /// Whether each replica of a volume has lost a part of its extent map, or rests on one that has.
-pub fn all_maps_are_damaged(status_report: &StatusReport, volume: &Volume) -> bool {
-    let replicas = status_report.counted(volume);
-    let mut kept = replicas.filter(|replica| replica.state != ReplicaState::Lost).peekable();
+pub fn all_maps_are_damaged(seen: &StatusReport, volume: &Volume) -> bool {
+    let mut kept = not_lost(seen, volume).peekable();
     let is_damaged = |replica: &Replica| {
-        status_report.report(replica).is_some_and(|live| live.map_lost)
-            || rests_on_damaged_map(status_report, volume, replica.node)
+        has_damaged_map(seen, replica) || rests_on_damaged_map(seen, volume, replica.node)
     };
     kept.peek().is_some() && kept.all(is_damaged)
 }
@@ -299,34 +308,24 @@ fn map_unreadable(seen: &StatusReport, volume: &Volume, reasons: &mut Vec<api::H
              If neither helps, `ballastctl pool accept-loss --node {on} --reason TEXT` goes on \
              without the blocks of that page"
         );
-        reasons.push(reason(api::ClusterHealth::Degraded, "map-unreadable", name, message));
+        reasons.push(degraded("map-unreadable", name, message));
     }
 }
 
 /// Reports the replicas whose extent maps have lost blocks.
-fn map_damaged(
-    status_report: &StatusReport,
-    volume: &Volume,
-    reasons: &mut Vec<api::HealthReason>,
-) {
-    let kept = status_report.counted(volume);
-    let kept = kept.filter(|replica| replica.state != ReplicaState::Lost);
+fn map_damaged(seen: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
     let (damaged, others): (Vec<&Replica>, Vec<&Replica>) =
-        kept.partition(|replica| status_report.report(replica).is_some_and(|live| live.map_lost));
+        not_lost(seen, volume).partition(|replica| has_damaged_map(seen, replica));
     if damaged.is_empty() {
         return;
     }
     let nodes = |replicas: &[&Replica]| {
-        replicas
-            .iter()
-            .map(|replica| status_report.name_of(replica.node))
-            .collect::<Vec<_>>()
-            .join(" and ")
+        replicas.iter().map(|replica| seen.name_of(replica.node)).collect::<Vec<_>>().join(" and ")
     };
     let lost = "`ballastctl volume verify` and `snapshot verify` tell what is affected. Write the \
                 volume's lost blocks anew or restore it, and delete such snapshots; \
                 `ballast-inspect export` names the blocks and saves the rest (docs/guide/scrub.md)";
-    let remedy = if others.iter().any(|replica| status_report.in_sync(replica)) {
+    let remedy = if others.iter().any(|replica| seen.in_sync(replica)) {
         "they are fetched from another replica; check the disk".to_owned()
     } else if !others.is_empty() {
         format!("they may be on {}: keep all nodes running, and replace no pool", nodes(&others))
@@ -337,62 +336,56 @@ fn map_damaged(
     };
     let (name, on) = (&handle(volume), nodes(&damaged));
     let message = format!("the extent map of volume {name} on {on} has lost blocks: {remedy}");
-    reasons.push(reason(api::ClusterHealth::Degraded, "map-damaged", name, message));
+    reasons.push(degraded("map-damaged", name, message));
 }
 
 /// Reports a volume whose writes are stalled for lack of space.
-fn waiting(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
-    let replicas = status_report.counted(volume);
-    let waits =
-        replicas.filter_map(|replica| status_report.report(replica)).map(|report| report.waits_ms);
+fn waiting(seen: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
+    let replicas = seen.counted(volume);
+    let waits = replicas.filter_map(|replica| seen.report(replica)).map(|report| report.waits_ms);
     let waits = Duration::from_millis(waits.max().unwrap_or_default());
     if waits < WAITS_MIN {
         return;
     }
     let (name, waits) = (&handle(volume), waits.as_secs());
-    let mut replicas = status_report.counted(volume);
+    let mut replicas = seen.counted(volume);
     let is_too_small = |replica: &&Replica| {
-        let pool =
-            status_report.state.pool(replica.pool).filter(|_| replica.state != ReplicaState::Lost);
-        pool.is_some_and(|pool| too_small(status_report, pool).is_some())
+        let pool = seen.state.pool(replica.pool).filter(|_| replica.state != ReplicaState::Lost);
+        pool.is_some_and(|pool| too_small(seen, pool).is_some())
     };
     // A stopped node holds no write back, provided that the others are a majority.
     let can_be_missed = |replica: &&Replica| {
-        status_report.in_sync_without(volume, replica.pool) * 2 > volume.replica_count as usize
+        seen.in_sync_without(volume, replica.pool) * 2 > volume.replica_count as usize
     };
     let remedy = match replicas.find(is_too_small).filter(can_be_missed) {
-        Some(it) => format!("stop {}, whose pool is too small", status_report.name_of(it.node)),
+        Some(replica) => format!("stop {}, whose pool is too small", seen.name_of(replica.node)),
         None => "delete or trim (`ballastctl pool list` says where)".to_owned(),
     };
     let message = format!(
         "writes of volume {name} have been waiting for space in a pool for {waits} s (pods wait on, other \
          clients may be refused in the end): {remedy}"
     );
-    reasons.push(reason(api::ClusterHealth::Unavailable, "writes-wait", name, message));
+    reasons.push(unavailable("writes-wait", name, message));
 }
 
 /// Reports differing or unrepaired blocks found by scrubbing or reading a volume.
-fn scrubbed(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
+fn scrubbed(seen: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
     let name = &handle(volume);
-    let replicas = status_report.counted(volume);
-    let found = replicas.filter_map(|replica| status_report.report(replica));
+    let replicas = seen.counted(volume);
+    let found = replicas.filter_map(|replica| seen.report(replica));
     let found = found.map(|report| (report.differing, report.unrepaired));
     let (differing, unrepaired) =
         found.fold((0, 0), |all, one| (all.0.max(one.0), all.1.max(one.1)));
-    let mut add = |code: &str, message: String| {
-        reasons.push(reason(api::ClusterHealth::Degraded, code, name, message));
-    };
     if differing > 0 {
-        add(
-            "replicas-differ",
-            format!(
-                "replicas of volume {name} hold {differing} blocks otherwise than others: keep their pools, and see `ballastctl volume verify {name}`"
-            ),
+        let message = format!(
+            "replicas of volume {name} hold {differing} blocks otherwise than others: keep their \
+             pools, and see `ballastctl volume verify {name}`"
         );
+        reasons.push(degraded("replicas-differ", name, message));
     }
     if unrepaired > 0 {
-        let mut replicas = status_report.counted(volume);
-        let remedy = match replicas.all(|replica| status_report.report(replica).is_some()) {
+        let mut replicas = seen.counted(volume);
+        let remedy = match replicas.all(|replica| seen.report(replica).is_some()) {
             true => {
                 "no replica has them, so reads of them fail, also in snapshots and clones: \
                      `ballastctl volume verify` names them. If the volume can't read them, write them \
@@ -402,6 +395,6 @@ fn scrubbed(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api
         };
         let message =
             format!("volume {name} has damaged blocks on a disk ({unrepaired}), and {remedy}");
-        add("blocks-damaged", message);
+        reasons.push(degraded("blocks-damaged", name, message));
     }
 }
