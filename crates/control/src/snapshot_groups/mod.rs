@@ -445,12 +445,10 @@ impl Controller for PendingGroups {
 mod tests {
     use ballast_block::Sequence;
     use ballast_cluster::snapshot_groups::{Begin, Confirm, ConfirmedCut, SnapshotGroupCommand};
-    use ballast_cluster::snapshots::SnapshotCommand;
-    use ballast_cluster::{Command, CutReport, SnapshotsApplied};
     use uuid::Uuid;
 
     use super::*;
-    use crate::fixtures::with_snapshots;
+    use crate::fixtures::{cut, with_snapshots};
 
     /// Adds the group `g-NUMBER` of all volumes.
     fn add_group(state: &mut ClusterState, number: u128) {
@@ -458,24 +456,7 @@ mod tests {
         let volumes = state.volumes().map(|volume| volume.id.0.into()).collect();
         state.apply(SnapshotGroupCommand::Begin(Begin { id, volumes, ..Begin::default() }).into());
         for member in state.snapshot_groups().get(id).unwrap().members.clone() {
-            let volume = state.volume(member.volume.volume()).unwrap();
-            let cut = CutReport {
-                snapshot: member.snapshot.snapshot(),
-                sequence: Sequence(0),
-                size_bytes: volume.size_bytes,
-                content: Default::default(),
-                data_bytes: 0,
-                at_ms: None,
-            };
-            state.apply(Command::Snapshot(SnapshotCommand::Applied(SnapshotsApplied {
-                volume: volume.id,
-                revision: volume.snapshot_revision,
-                cuts: vec![cut],
-                absent: Vec::new(),
-                ended: false,
-                at_ms: 0,
-                rewrites: None,
-            })));
+            cut(state, member.snapshot.snapshot(), Sequence(0));
             cuts.push(ConfirmedCut { snapshot: member.snapshot, sequence: 0, at_ms: 0 });
         }
         let confirm = Confirm { id, name: format!("g-{number:02}"), cuts, ..Confirm::default() };

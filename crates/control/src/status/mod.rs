@@ -205,17 +205,17 @@ fn counts(seen: &StatusReport) -> api::Counts {
 
 #[cfg(test)]
 mod tests {
-    use ballast_cluster::pools::PoolCommand;
     mod troubles;
 
     use ballast_block::{NodeId, PoolId};
-    use ballast_cluster::{Command, PoolSpace, RegisterNode};
+    use ballast_cluster::pools::PoolCommand;
+    use ballast_cluster::{Command, PoolSpace};
     use ballast_env::network::Address;
     use ballast_node::cluster_group::Members;
     use ballast_node::groups::{NodeReportV1, ReplicaReportV1};
 
     use super::*;
-    use crate::fixtures::{leased, status_report};
+    use crate::fixtures::{add_node, leased, status_report};
 
     #[test]
     fn scrub_findings_and_stalled_writes_are_reported() {
@@ -273,12 +273,7 @@ mod tests {
     /// The status message with this code, given these reports from nodes 1 and 2.
     fn said(code: &str, reports: [NodeReportV1; 2]) -> Option<String> {
         let mut status_report = status_report(leased(0, 0));
-        status_report.state.apply(Command::RegisterNode(RegisterNode {
-            node: NodeId(2),
-            name: "n2".to_owned(),
-            peer_address: "10.0.0.2:7430".to_owned(),
-            labels: [].into(),
-        }));
+        add_node(&mut status_report.state, NodeId(2));
         status_report.reports_mut().insert(ShardId(0), (1..).map(NodeId).zip(reports).collect());
         let status = status(&status_report);
         let mut all = status.reasons.into_iter().chain(status.notes);

@@ -118,33 +118,17 @@ fn cause(seen: &StatusReport, volume: &Volume, replica: &Replica) -> Option<Stri
 
 #[cfg(test)]
 mod tests {
+    use ballast_cluster::Command;
     use ballast_cluster::replicas::ReplicaCommand;
-    use ballast_cluster::volumes::VolumeCommand;
-    use ballast_cluster::{Command, CreateVolume, Reply};
     use ballast_node::groups::NodeReportV1;
 
     use super::*;
-    use crate::fixtures::{status_report, with_snapshots};
+    use crate::fixtures::{add_volume, status_report, with_snapshots};
 
     #[test]
     fn a_replica_without_another_pool_is_reported_also_once_its_volume_is_ready() {
         let mut state = with_snapshots(0, 0);
-        let Reply::Volume(volume) =
-            state.apply(Command::Volume(VolumeCommand::Create(CreateVolume {
-                volume: VolumeId::from_bytes([7; 16]),
-                name: "db".to_owned(),
-                size_bytes: 1 << 20,
-                replicas: 1,
-                created_at_ms: 0,
-                preferred: Vec::new(),
-                absent: Vec::new(),
-                disks: None,
-                key: None,
-                profile: Default::default(),
-            })))
-        else {
-            panic!("not a volume")
-        };
+        let volume = add_volume(&mut state, "db", 1, &[]);
         let replica = *state.replica(volume.part.replicas[0]).unwrap();
         for work in ["creation", "creation of a replica"] {
             let not_created = [(replica.id.0, "no slot".to_owned())].into();

@@ -165,14 +165,14 @@ mod tests {
     use ballast_cluster::snapshots::SnapshotCommand;
     use ballast_cluster::volumes::VolumeCommand;
     use ballast_cluster::{
-        CloneVolume, ClusterState, Command, CutReport, PoolSpace, PoolState, Reply, RollbackVolume,
-        SnapshotContent, SnapshotsApplied, Source,
+        CloneVolume, ClusterState, Command, PoolSpace, PoolState, RollbackVolume, SnapshotsApplied,
+        Source,
     };
     use ballast_node::groups::{NodeReportV1, ReplicaReportV1, RewriteReportV1};
 
     use super::super::status;
     use super::*;
-    use crate::fixtures::{status_report, with_snapshots};
+    use crate::fixtures::{apply_to_volume, cut, status_report, with_snapshots};
 
     fn said(state: &ClusterState, report: NodeReportV1, code: &str) -> Option<api::HealthReason> {
         let mut status_report = status_report(state.clone());
@@ -183,26 +183,8 @@ mod tests {
     /// Also returns the report that made it ready.
     fn with_a_ready_snapshot() -> (ClusterState, SnapshotsApplied) {
         let mut state = with_snapshots(1, 1);
-        let (volume, snapshot) = state.snapshots().map(|(v, s)| (v.id, s.id)).next().unwrap();
-        let (sequence, content) = (Sequence(5), SnapshotContent::Raw);
-        let cuts = vec![CutReport {
-            snapshot,
-            sequence,
-            size_bytes: 1 << 20,
-            content,
-            data_bytes: 0,
-            at_ms: None,
-        }];
-        let taken = SnapshotsApplied {
-            volume,
-            revision: 1,
-            cuts,
-            absent: Vec::new(),
-            ended: false,
-            at_ms: 0,
-            rewrites: None,
-        };
-        state.apply(Command::Snapshot(SnapshotCommand::Applied(taken.clone())));
+        let snapshot = state.snapshots().next().unwrap().1.id;
+        let taken = cut(&mut state, snapshot, Sequence(5));
         (state, taken)
     }
 
@@ -210,26 +192,23 @@ mod tests {
     fn with_a_clone() -> (ClusterState, VolumeId, Volume) {
         let (mut state, taken) = with_a_ready_snapshot();
         let (volume, snapshot) = (taken.volume, taken.cuts[0].snapshot);
-        let Reply::Volume(clone) =
-            state.apply(Command::Snapshot(SnapshotCommand::CloneVolume(CloneVolume {
-                request: None,
-                volume: VolumeId::from_bytes([9; 16]),
-                name: "clone".to_owned(),
-                source: Source::Snapshot(snapshot),
-                random: SnapshotId::from_bytes([9; 16]),
-                size_bytes: None,
-                replicas: None,
-                created_at_ms: 0,
-                preferred: Vec::new(),
-                absent: Vec::new(),
-                disks: None,
-                key: None,
-                profile: Default::default(),
-            })))
-        else {
-            panic!("not a volume")
-        };
-        (state, volume, Volume::clone(&clone))
+        let command = SnapshotCommand::CloneVolume(CloneVolume {
+            request: None,
+            volume: VolumeId::from_bytes([9; 16]),
+            name: "clone".to_owned(),
+            source: Source::Snapshot(snapshot),
+            random: SnapshotId::from_bytes([9; 16]),
+            size_bytes: None,
+            replicas: None,
+            created_at_ms: 0,
+            preferred: Vec::new(),
+            absent: Vec::new(),
+            disks: None,
+            key: None,
+            profile: Default::default(),
+        });
+        let clone = apply_to_volume(&mut state, Command::Snapshot(command));
+        (state, volume, clone)
     }
 
     #[test]
@@ -258,19 +237,16 @@ mod tests {
     #[test]
     fn a_rollback_is_a_note_until_it_is_stuck() {
         let (mut state, taken) = with_a_ready_snapshot();
-        let Reply::Volume(volume) =
-            state.apply(Command::Snapshot(SnapshotCommand::RollbackVolume(RollbackVolume {
-                volume: taken.volume,
-                snapshot: taken.cuts[0].snapshot,
-                seen_rollbacks: 0,
-                keep: None,
-                force: false,
-                skip_damaged: false,
-                at_ms: 0,
-            })))
-        else {
-            panic!("not a volume")
-        };
+        let command = SnapshotCommand::RollbackVolume(RollbackVolume {
+            volume: taken.volume,
+            snapshot: taken.cuts[0].snapshot,
+            seen_rollbacks: 0,
+            keep: None,
+            force: false,
+            skip_damaged: false,
+            at_ms: 0,
+        });
+        let volume = apply_to_volume(&mut state, Command::Snapshot(command));
         let notes = status(&status_report(state.clone())).notes;
         let note = notes.iter().find(|note| note.code == "rolling-back" && note.object == "v-000");
         assert!(note.unwrap().message.ends_with("to have a leader"), "{note:?}");

@@ -18,7 +18,7 @@ use ballast_node::cluster_group::Members;
 use ballast_node::config::Contact;
 use ballast_node::groups::{NodeReportV1, RebuildV1, ReplicaReportV1, StallV1};
 
-use crate::fixtures::{status_report, with_snapshots};
+use crate::fixtures::{add_volume, cluster, status_report, with_snapshots};
 use crate::pools::{to_replace, waits_for_election};
 use crate::report::StatusReport;
 use crate::status::progress::Progress;
@@ -36,44 +36,11 @@ fn founders() -> Vec<Contact> {
 }
 
 fn three_nodes() -> ClusterState {
-    let mut state = ClusterState::new(ClusterId::from_bytes([1; 16]));
-    for Contact { node, name, peer_address } in founders() {
-        let (peer_address, labels) = (peer_address.to_string(), [].into());
-        state.apply(Command::RegisterNode(RegisterNode { node, name, peer_address, labels }));
-        state.apply(Command::Pool(PoolCommand::Booted(NodeBooted {
-            node,
-            pool: PoolId::from_bytes([node.0 as u8; 16]),
-            shard: ShardId(0),
-            boot_counter: 1,
-            incarnation: 1,
-            space: PoolSpace { capacity_bytes: 44 * MIB, used_bytes: 0 },
-            settled: 0,
-            settled_boot: 0,
-            offered: 0,
-            member: None,
-            told: None,
-            level: Level::FIRST,
-        })));
-    }
-    state
+    cluster(3, 44 * MIB)
 }
 
 fn create_db(state: &mut ClusterState, replicas: u32) -> Volume {
-    let Reply::Volume(volume) = state.apply(Command::Volume(VolumeCommand::Create(CreateVolume {
-        volume: VolumeId::from_bytes([7; 16]),
-        name: "db".to_owned(),
-        size_bytes: MIB,
-        replicas,
-        created_at_ms: 0,
-        preferred: vec![NodeId(1)],
-        absent: Vec::new(),
-        disks: None,
-        key: None,
-        profile: Default::default(),
-    }))) else {
-        panic!("not a volume")
-    };
-    volume
+    add_volume(state, "db", replicas, &[NodeId(1)])
 }
 
 /// A volume `db` that node 1 leads, with all replicas in sync.
