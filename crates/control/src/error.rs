@@ -17,8 +17,8 @@ pub enum LookupError {
     VolumeNotFound(String),
     #[error("there is no snapshot {0:?}: see `ballastctl snapshot list`")]
     SnapshotNotFound(String),
-    #[error("there is no node {0:?}: see `ballastctl node list`")]
-    NodeNotFound(String),
+    #[error("there is no node {name:?}: {hint}")]
+    NodeNotFound { name: String, hint: String },
     #[error("there is no pool {0:?}: see `ballastctl pool list`")]
     PoolNotFound(String),
     #[error("{0} has no pool {1}: see `ballastctl pool list`")]
@@ -44,6 +44,10 @@ pub enum RequestError {
     VolumeNotReadyYet(String),
     #[error("no replica of volume {0:?} can be read now: {1}")]
     NoReadableReplica(String, String),
+    /// A host without a lease writes to the volume. `or_else` adds another remedy to the sentence.
+    #[code(FailedPrecondition)]
+    #[error("volume {volume:?} is open for writing {connection}: stop that client first{or_else}")]
+    OpenForWriting { volume: String, connection: String, or_else: &'static str },
     #[code(ResourceExhausted)]
     #[error(
         "the cluster has {volumes} volumes and {snapshots} snapshots, and its state {bytes} bytes: \
@@ -64,6 +68,11 @@ pub(crate) fn invalid_page_token(token: &str) -> Error {
 
 pub(crate) fn volume_unknown(volume: &str) -> Error {
     LookupError::VolumeNotFound(volume.to_owned()).into()
+}
+
+pub(crate) fn node_unknown(node: &str) -> Error {
+    let hint = "see `ballastctl node list`".to_owned();
+    LookupError::NodeNotFound { name: node.to_owned(), hint }.into()
 }
 
 pub(crate) fn snapshot_unknown(snapshot: &str) -> Error {

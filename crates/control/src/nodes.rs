@@ -16,7 +16,7 @@ use ballast_node::groups::{Cover, NodeReportV1, ReplicaReportV1};
 use ballast_secure::Role;
 
 use crate::control::{Control, find_node};
-use crate::error::{Result, invalid, shortened};
+use crate::error::{LookupError, Result, invalid, shortened};
 use crate::report::{StatusReport, count};
 use crate::server::{
     ADMINS, ALL_BUT_WORKERS, Audit, CONTROLLERS, Call, Context, Handler, Needs, ProcessHandler,
@@ -41,10 +41,6 @@ pub enum NodeCallError {
          outage with --force"
     )]
     NodeNeeded(Shortfall),
-    /// Lists the nodes, because `node list` is refused during a migration.
-    #[code(NotFound)]
-    #[error("there is no node {0:?}: the nodes are {1}")]
-    NodeNotFound(String, String),
 }
 
 /// A shortfall that ends by itself is worth asking again.
@@ -254,10 +250,12 @@ impl Handler for rpc::ClusterLevel {
         if request.raise {
             let find = |name: &String| {
                 let state = cx.state();
-                let known =
-                    || Vec::from_iter(state.nodes().map(|node| node.name.as_str())).join(", ");
-                find_node(&state, name)
-                    .map_err(|_| NodeCallError::NodeNotFound(name.clone(), known()))
+                find_node(&state, name).map_err(|_| {
+                    // Lists the nodes, because `node list` is refused during a migration.
+                    let known = Vec::from_iter(state.nodes().map(|node| node.name.as_str()));
+                    let hint = format!("the nodes are {}", known.join(", "));
+                    LookupError::NodeNotFound { name: name.clone(), hint }
+                })
             };
             let without = request.without.iter().map(find).collect::<Result<_, _>>()?;
             cx.admin.raise_level(&without).await?;

@@ -12,14 +12,12 @@ use ballast_block::{NodeId, SnapshotId, VolumeId};
 use ballast_cluster::health::Role as RaftRole;
 use ballast_cluster::limits::REWRITE_POOL_PERCENT_MAX;
 use ballast_cluster::snapshots::SnapshotCommand;
-use ballast_cluster::{
-    ClusterState, Coded, Command, FlattenVolume, Replica, RollbackVolume, Volume,
-};
+use ballast_cluster::{ClusterState, Command, FlattenVolume, Replica, RollbackVolume, Volume};
 use ballast_node::groups::{Cover, check_room_beside, running_beside};
 use ballast_secure::Role;
 
 use crate::control::Control;
-use crate::error::Result;
+use crate::error::{RequestError, Result};
 use crate::report::ancestry::api_rollback;
 use crate::server::{Audit, CONTROLLERS, Context, Handler};
 
@@ -39,18 +37,6 @@ const FLATTEN_REMEDY: &str = "delete snapshots or volumes there, or trim them";
 
 const BESIDE_REMEDY: &str = "that includes what the running rollbacks and flattens of other volumes \
     have yet to write there; free space, or try again when they have ended (`ballastctl status`)";
-
-/// A host without a lease writes to a volume that is to be rolled back.
-#[derive(Debug, thiserror::Error, Coded)]
-#[code(FailedPrecondition)]
-#[error(
-    "volume {volume:?} is open for writing {connection}: stop that client first, or end its \
-     session with `--force`"
-)]
-pub struct OpenForWriting {
-    volume: String,
-    connection: String,
-}
 
 impl Handler for rpc::RollbackVolume {
     const ROLES: &[Role] = CONTROLLERS;
@@ -126,7 +112,8 @@ impl Control {
             false => self.writer_without_lease(&known).await?,
         };
         if let Some(connection) = writer {
-            return Err(OpenForWriting { volume: known.name, connection }.into());
+            let (volume, or_else) = (known.name, ", or end its session with `--force`");
+            return Err(RequestError::OpenForWriting { volume, connection, or_else }.into());
         }
         // One that takes the place of another is the way out of a mixture, so nothing refuses it.
         if known.rewrites.rolling_back().is_none() {

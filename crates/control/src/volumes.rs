@@ -28,7 +28,8 @@ use crate::control::{
     page_length,
 };
 use crate::error::{
-    LookupError, RequestError, Result, invalid, invalid_page_token, unless, volume_unknown,
+    LookupError, RequestError, Result, invalid, invalid_page_token, node_unknown, unless,
+    volume_unknown,
 };
 
 use crate::report::ancestry::{
@@ -63,15 +64,11 @@ const LEADER_POLL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, thiserror::Error, Coded)]
 #[code(FailedPrecondition)]
-pub enum VolumeCallError {
-    /// A host without a lease writes to a volume that is to be deleted.
-    #[error(
-        "volume {volume:?} is open for writing {connection}: stop that client first, or fence it \
-         with `ballastctl volume attach` and `volume detach`"
-    )]
-    OpenForWriting { volume: String, connection: String },
-    #[error("leader of {volume:?} can't move to {node}: {reason}")]
-    LeaderCannotMove { volume: String, node: NodeId, reason: String },
+#[error("leader of {volume:?} can't move to {node}: {reason}")]
+pub struct LeaderCannotMove {
+    volume: String,
+    node: NodeId,
+    reason: String,
 }
 
 impl Handler for rpc::CreateVolume {
@@ -509,8 +506,9 @@ impl Control {
         }
         match timeout(&self.env, WRITER_ASKED_MAX, self.writer_without_lease(volume)).await {
             Some(Ok(Some(connection))) => {
-                Err(VolumeCallError::OpenForWriting { volume: volume.name.clone(), connection }
-                    .into())
+                let or_else = ", or fence it with `ballastctl volume attach` and `volume detach`";
+                let volume = volume.name.clone();
+                Err(RequestError::OpenForWriting { volume, connection, or_else }.into())
             }
             _ => Ok(()),
         }
@@ -556,7 +554,7 @@ impl Handler for rpc::MoveLeader {
             }
             if !control.admin.is_linked(node) {
                 let reason = "it does not answer; start it, or choose another node".to_owned();
-                return Err(VolumeCallError::LeaderCannotMove { volume, node, reason }.into());
+                return Err(LeaderCannotMove { volume, node, reason }.into());
             }
             control.move_leader(&volume, node).await?;
             control.choose_leader(&volume, stay.then_some(node)).await
@@ -577,16 +575,12 @@ impl Control {
             self.read_barrier().await?;
         }
         let cannot = |reason: &str| {
-            Err(VolumeCallError::LeaderCannotMove {
-                volume: volume.name.clone(),
-                node,
-                reason: reason.to_owned(),
-            }
-            .into())
+            Err(LeaderCannotMove { volume: volume.name.clone(), node, reason: reason.to_owned() }
+                .into())
         };
         let place = node.at(self.state().shard_for(node, &volume.part));
         if self.state().node(node).is_none() {
-            return Err(LookupError::NodeNotFound(node.to_string()).into());
+            return Err(node_unknown(&node.to_string()));
         } else if !has_replica() {
             return cannot("it has no replica there; `ballastctl volume show` lists them");
         } else if ballast_cluster::nodes::in_maintenance(&self.state(), node) {

@@ -34,7 +34,7 @@ use uuid::Uuid;
 use crate::control::state_room::StateRoom;
 use crate::control::trash_clock::TrashClock;
 use crate::control::workers::Workers;
-use crate::error::{LookupError, RequestError, Result, invalid, snapshot_unknown, volume_unknown};
+use crate::error::{RequestError, Result, invalid, node_unknown, snapshot_unknown, volume_unknown};
 
 /// Longest wait for a new volume or snapshot to become usable.
 pub const READY_MAX: Duration = Duration::from_secs(20);
@@ -315,8 +315,7 @@ pub(crate) fn find_snapshot<'a>(
 }
 
 pub(crate) fn find_node(state: &ClusterState, name_or_id: &str) -> Result<NodeId> {
-    let node = state.find_node(name_or_id).map(|node| node.id);
-    Ok(node.ok_or_else(|| LookupError::NodeNotFound(name_or_id.to_owned()))?)
+    state.find_node(name_or_id).map(|node| node.id).ok_or_else(|| node_unknown(name_or_id))
 }
 
 /// The node that an optional field of a request names.
