@@ -4,15 +4,10 @@ use ballast_env::clock::Instant;
 use std::time::Duration;
 
 use ballast_api::v1 as api;
-use ballast_block::{ClusterId, KeyId, Level, NodeId, PoolId, ShardId, VolumeId};
+use ballast_block::{ClusterId, KeyId, Level, NodeId, PoolId, ShardId};
 use ballast_cluster::health::{ExposureV1, KeptKeyV1, ReplicaKeyV1, SecurityV1};
-use ballast_cluster::pools::PoolCommand;
 use ballast_cluster::replicas::{ReplicaCommand, Step};
-use ballast_cluster::volumes::VolumeCommand;
-use ballast_cluster::{
-    ClusterCommand, ClusterState, Command, CreateVolume, NodeBooted, PoolSpace, PoolStart,
-    RegisterNode, Reply, Volume,
-};
+use ballast_cluster::{ClusterCommand, ClusterState, Command, PoolStart, Reply, Volume};
 use ballast_env::network::Address;
 use ballast_node::cluster_group::Members;
 use ballast_node::config::Contact;
