@@ -76,8 +76,6 @@ pub enum BackupCallError {
          waits for a newer one; `ballastctl volume follow {volume} {series}` lets it go back"
     )]
     StandbyIsNewer { volume: String, series: String, has: u32, newest: u32 },
-    #[error("volume {0:?} is open for writing {1}: stop that client first")]
-    OpenForWriting(String, String),
     #[error(
         "the backups of {series:?} were never those of volume {volume:?}, and would replace all \
          that it holds: check both names, or give --replace"

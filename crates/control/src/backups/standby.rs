@@ -25,7 +25,7 @@ use super::schedules::PERIOD_SECONDS;
 use super::{CUT_MAX, job_of_request, one_series, repository};
 use crate::backups::error::BackupCallError;
 use crate::control::{Control, parse_id};
-use crate::error::{Result, invalid};
+use crate::error::{RequestError, Result, invalid};
 use crate::server::{ADMINS, Audit, Context, Handler, Needs};
 
 const ROUND: Duration = Duration::from_secs(1);
@@ -137,7 +137,8 @@ async fn check_unused(control: &Control, volume: &Volume) -> Result<()> {
     }
     match control.writer_without_lease(volume).await? {
         Some(connection) => {
-            Err(BackupCallError::OpenForWriting(volume.name.clone(), connection).into())
+            let volume = volume.name.clone();
+            Err(RequestError::OpenForWriting { volume, connection, or_else: "" }.into())
         }
         None => Ok(()),
     }
