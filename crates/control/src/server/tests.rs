@@ -62,3 +62,35 @@ fn calls_keep_their_roles_and_audit_lines() {
     lines.iter().zip(&golden).for_each(|(line, golden)| assert_eq!(line, golden));
     assert_eq!(lines.len(), golden.len());
 }
+
+/// Clients branch on reasons. A new error adds a line to the file. No line may change or go.
+#[test]
+fn reasons_keep_their_codes() {
+    let all = [
+        crate::backups::BackupCallError::REASONS,
+        crate::backups::restores::RestoreError::REASONS,
+        crate::backups::workers::WorkerIsNewer::REASONS,
+        crate::changed_blocks::ChangedBlocksError::REASONS,
+        crate::control::workers::WorkerError::REASONS,
+        crate::error::LookupError::REASONS,
+        crate::error::RequestError::REASONS,
+        crate::keys::KeyCallError::REASONS,
+        crate::leases::LeaseGone::REASONS,
+        crate::nodes::NodeCallError::REASONS,
+        crate::pools::PoolNotNamed::REASONS,
+        crate::replicas::ReductionError::REASONS,
+        crate::security::SecurityCallError::REASONS,
+        crate::server::hosts::HostError::REASONS,
+        crate::server::CallError::REASONS,
+        crate::snapshot_groups::WritesNotHeld::REASONS,
+        crate::snapshots::SnapshotCallError::REASONS,
+        crate::verify::VerifyError::REASONS,
+        crate::volumes::LeaderCannotMove::REASONS,
+    ];
+    let mut lines = Vec::from_iter(all.into_iter().flatten().map(|(reason, code)| match code {
+        Some(code) => format!("{reason} {code:?}\n"),
+        None => format!("{reason} varies\n"),
+    }));
+    lines.sort();
+    assert_eq!(lines.concat(), include_str!("../../tests/golden/reasons.txt"));
+}
