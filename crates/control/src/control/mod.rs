@@ -3,7 +3,7 @@
 
 mod state_room;
 pub(crate) mod trash_clock;
-pub mod workers;
+pub(crate) mod workers;
 
 use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use std::ops::Deref;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{NodeId, VolumeId};
+use ballast_block::{NodeId, ShardId, VolumeId};
 use ballast_cluster::backups::Id;
 use ballast_cluster::health::Observation;
 use ballast_cluster::notices::{Event, Notice};
@@ -19,18 +19,29 @@ use ballast_cluster::replicas::Cause;
 use ballast_cluster::{ClusterState, Command, Reply, Snapshot, Volume, VolumePhase};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
+use ballast_node::admin::Admin;
+use ballast_node::cluster_group::ClusterGroup;
 use ballast_node::config::NodeConfig;
-use ballast_node::groups::Cover;
+use ballast_node::groups::{Cover, Groups};
+use ballast_node::hosts::Hosts;
 use ballast_node::modules::Modules;
+use ballast_node::peers::links::Links;
+use ballast_node::repair::Repair;
+use ballast_node::upkeep::Upkeep;
+use tokio::sync::watch;
 use uuid::Uuid;
 
 use crate::control::state_room::StateRoom;
 use crate::control::trash_clock::TrashClock;
 use crate::control::workers::Workers;
-use crate::error::{LookupError, RequestError, Result, invalid, snapshot_unknown, volume_unknown};
+use crate::error::{RequestError, Result, invalid, node_unknown, snapshot_unknown, volume_unknown};
 
 /// Longest wait for a new volume or snapshot to become usable.
 pub const READY_MAX: Duration = Duration::from_secs(20);
+
+/// The most volumes or snapshots in one page of a list. With each list's limit on the names in its
+/// records, this keeps a reply well under 4 MiB, the message limit of most clients.
+const PAGE_MAX: usize = 1000;
 
 /// One shard of a node, with its control plane. Clones share it.
 #[derive(Clone)]
@@ -41,7 +52,7 @@ pub struct Node {
 
 impl Node {
     pub(crate) fn new(node: ballast_node::node::Node, overcommit_percent: Option<u64>) -> Self {
-        let control = Rc::new(Control::new(node.modules().clone(), overcommit_percent));
+        let control = Rc::new(Control::new(node.modules(), overcommit_percent));
         Self { node, control }
     }
 
@@ -51,9 +62,9 @@ impl Node {
 
     /// The same shard, but its proposals change only a copy of the cluster's state.
     pub(crate) fn for_preview(&self) -> Self {
-        let Control { modules, overcommit_percent, .. } = &*self.control;
         let preview = Some(RefCell::new(self.control.state().clone()));
-        let control = Control { preview, ..Control::new(modules.clone(), *overcommit_percent) };
+        let percent = self.control.overcommit_percent;
+        let control = Control { preview, ..Control::new(self.node.modules(), percent) };
         Self { node: self.node.clone(), control: Rc::new(control) }
     }
 }
@@ -68,7 +79,16 @@ impl Deref for Node {
 
 /// The control plane of one shard. Each feature adds the methods of its operations.
 pub struct Control {
-    modules: Rc<Modules>,
+    /// Private, so that no feature can read or propose past a preview's copy of the state.
+    cluster: Rc<ClusterGroup>,
+    upkeep: Rc<Upkeep>,
+    pub(crate) admin: Rc<Admin>,
+    pub(crate) groups: Rc<Groups>,
+    pub(crate) hosts: Rc<Hosts>,
+    pub(crate) repair: Rc<Repair>,
+    pub(crate) links: Rc<Links>,
+    pub(crate) shard: ShardId,
+    pub(crate) stopping: watch::Sender<bool>,
     pub(crate) env: Env,
     pub(crate) config: Rc<NodeConfig>,
     /// The limit on provisioned volume size, in percent of pool capacity; `None` for no limit.
@@ -86,20 +106,20 @@ pub struct Control {
     pub(crate) verify_again_at: RefCell<BTreeMap<VolumeId, Instant>>,
 }
 
-impl Deref for Control {
-    type Target = Modules;
-
-    fn deref(&self) -> &Modules {
-        &self.modules
-    }
-}
-
 impl Control {
-    fn new(modules: Rc<Modules>, overcommit_percent: Option<u64>) -> Self {
+    fn new(modules: &Modules, overcommit_percent: Option<u64>) -> Self {
         Self {
+            cluster: modules.cluster.clone(),
+            upkeep: modules.upkeep.clone(),
+            admin: modules.admin.clone(),
+            groups: modules.groups.clone(),
+            hosts: modules.hosts.clone(),
+            repair: modules.repair.clone(),
+            links: modules.links.clone(),
+            shard: modules.context.shard,
+            stopping: modules.context.stopping.clone(),
             env: modules.context.env.clone(),
             config: modules.context.config.clone(),
-            modules,
             overcommit_percent,
             preview: None,
             state_room: Default::default(),
@@ -201,7 +221,7 @@ impl Control {
         match self.state().volume(new.id).filter(|volume| !volume.is_deleted()) {
             Some(volume) if volume.phase_for_users() == VolumePhase::Ready => Ok(volume.clone()),
             Some(_) => Err(RequestError::VolumeNotReadyYet(new.name.clone()).into()),
-            None => Err(LookupError::VolumeNotFound(new.name.clone()).into()),
+            None => Err(volume_unknown(&new.name)),
         }
     }
 
@@ -220,14 +240,13 @@ impl Control {
 
     /// The live volume of that name or id, in the state as it is known here.
     pub fn find_volume(&self, name_or_id: &str) -> Result<Volume> {
-        self.state().find_volume(name_or_id).cloned().ok_or_else(|| volume_unknown(name_or_id))
+        find_volume(&self.state(), name_or_id).cloned()
     }
 
     /// A volume by name or id. By its id, also a deleted volume that stays in the trash or for its
     /// snapshots: that one is still repaired, so administrators must be able to look after it.
     pub async fn look_up_any_volume(&self, name_or_id: &str) -> Result<Volume> {
-        let unknown = || volume_unknown(name_or_id);
-        self.look_up(|state| state.find_any_volume(name_or_id).cloned().ok_or_else(unknown)).await
+        self.look_up(|state| find_any_volume(state, name_or_id).cloned()).await
     }
 
     pub(crate) async fn look_up_volume(&self, name_or_id: &str) -> Result<Volume> {
@@ -279,6 +298,14 @@ impl Control {
     }
 }
 
+pub(crate) fn find_volume<'a>(state: &'a ClusterState, name_or_id: &str) -> Result<&'a Volume> {
+    state.find_volume(name_or_id).ok_or_else(|| volume_unknown(name_or_id))
+}
+
+pub(crate) fn find_any_volume<'a>(state: &'a ClusterState, name_or_id: &str) -> Result<&'a Volume> {
+    state.find_any_volume(name_or_id).ok_or_else(|| volume_unknown(name_or_id))
+}
+
 /// A listed snapshot by name or id, and its volume.
 pub(crate) fn find_snapshot<'a>(
     state: &'a ClusterState,
@@ -288,8 +315,12 @@ pub(crate) fn find_snapshot<'a>(
 }
 
 pub(crate) fn find_node(state: &ClusterState, name_or_id: &str) -> Result<NodeId> {
-    let node = state.find_node(name_or_id).map(|node| node.id);
-    Ok(node.ok_or_else(|| LookupError::NodeNotFound(name_or_id.to_owned()))?)
+    state.find_node(name_or_id).map(|node| node.id).ok_or_else(|| node_unknown(name_or_id))
+}
+
+/// The node that an optional field of a request names.
+pub(crate) fn optional_node(state: &ClusterState, text: &str) -> Result<Option<NodeId>> {
+    given(text).map(|name| find_node(state, name)).transpose()
 }
 
 /// Whether `asked` is that name or that id.
@@ -300,6 +331,11 @@ pub(crate) fn is_named(asked: &str, name: &str, id: impl ToString) -> bool {
 /// A text field of a request, in which the empty string means none.
 pub(crate) fn given(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
+}
+
+/// The most records in the page for a request with that `page_size`.
+pub(crate) fn page_length(page_size: u32) -> usize {
+    if page_size == 0 { PAGE_MAX } else { PAGE_MAX.min(page_size as usize) }
 }
 
 /// The id of a request or of a page. `field` names it in the error.

@@ -25,7 +25,7 @@ use ballast_volume::limits::HOLD_MS_MAX;
 
 use self::cut::Attempt;
 use crate::control::{Control, READY_MAX, is_named, optional_request_id};
-use crate::error::{LookupError, RequestError, Result, invalid_page_token};
+use crate::error::{RequestError, Result, invalid_page_token, volume_unknown};
 use crate::report::ancestry::Clones;
 use crate::server::{Audit, CONTROLLERS, Context, Handler, Needs, READERS};
 use crate::snapshots::DELETE_MAX;
@@ -340,7 +340,7 @@ fn volume_to_cut(state: &ClusterState, asked: &str, name: &str) -> Result<Volume
     };
     let found = state.find_volume(asked).map(|volume| volume.id);
     let found = found.or_else(|| members.map(|member| member.volume.volume()).find(is_meant));
-    found.ok_or_else(|| Error::from(LookupError::VolumeNotFound(asked.to_owned())))
+    found.ok_or_else(|| volume_unknown(asked))
 }
 
 fn unknown(name_or_id: &str) -> Error {
@@ -395,10 +395,21 @@ impl Controller for OwedGroups {
         let is_owed = |schedule: &Schedule| {
             schedule.revision == revision && schedule.owes_group() && control.leads_cluster()
         };
-        let schedule = control.state().backups().schedules().get(&name).cloned().filter(is_owed);
-        match schedule {
-            Some(schedule) if !take_owed(control, &schedule).await => Requeue::Retry,
-            _ => Requeue::Done,
+        let owed = || control.state().backups().schedules().get(&name).cloned().filter(is_owed);
+        let Some(schedule) = owed() else { return Requeue::Done };
+        let until_not_owed = async {
+            while owed().is_some() {
+                control.env.sleep(ROUND).await;
+            }
+        };
+        // Each further attempt would hold hosts' writes for a group that nobody wants. The holds of
+        // a dropped attempt time out, and `PendingGroups` deletes its group.
+        tokio::select! {
+            biased;
+            () = until_not_owed => Requeue::Done,
+            is_taken = take_owed(control, &schedule) => {
+                if is_taken { Requeue::Done } else { Requeue::Retry }
+            }
         }
     }
 }
@@ -434,12 +445,10 @@ impl Controller for PendingGroups {
 mod tests {
     use ballast_block::Sequence;
     use ballast_cluster::snapshot_groups::{Begin, Confirm, ConfirmedCut, SnapshotGroupCommand};
-    use ballast_cluster::snapshots::SnapshotCommand;
-    use ballast_cluster::{Command, CutReport, SnapshotsApplied};
     use uuid::Uuid;
 
     use super::*;
-    use crate::fixtures::with_snapshots;
+    use crate::fixtures::{cut, with_snapshots};
 
     /// Adds the group `g-NUMBER` of all volumes.
     fn add_group(state: &mut ClusterState, number: u128) {
@@ -447,24 +456,7 @@ mod tests {
         let volumes = state.volumes().map(|volume| volume.id.0.into()).collect();
         state.apply(SnapshotGroupCommand::Begin(Begin { id, volumes, ..Begin::default() }).into());
         for member in state.snapshot_groups().get(id).unwrap().members.clone() {
-            let volume = state.volume(member.volume.volume()).unwrap();
-            let cut = CutReport {
-                snapshot: member.snapshot.snapshot(),
-                sequence: Sequence(0),
-                size_bytes: volume.size_bytes,
-                content: Default::default(),
-                data_bytes: 0,
-                at_ms: None,
-            };
-            state.apply(Command::Snapshot(SnapshotCommand::Applied(SnapshotsApplied {
-                volume: volume.id,
-                revision: volume.snapshot_revision,
-                cuts: vec![cut],
-                absent: Vec::new(),
-                ended: false,
-                at_ms: 0,
-                rewrites: None,
-            })));
+            cut(state, member.snapshot.snapshot(), Sequence(0));
             cuts.push(ConfirmedCut { snapshot: member.snapshot, sequence: 0, at_ms: 0 });
         }
         let confirm = Confirm { id, name: format!("g-{number:02}"), cuts, ..Confirm::default() };
