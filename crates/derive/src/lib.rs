@@ -3,7 +3,7 @@
 mod attribute;
 mod coded;
 mod fields;
-mod stored;
+mod record;
 
 use proc_macro::TokenStream;
 use syn::{DeriveInput, Error, parse_macro_input};
@@ -15,7 +15,7 @@ use syn::{DeriveInput, Error, parse_macro_input};
 #[proc_macro_derive(Stored, attributes(stored))]
 pub fn derive_stored(input: TokenStream) -> TokenStream {
     let input = parse_macro_input!(input as DeriveInput);
-    stored::expand(&input).unwrap_or_else(Error::into_compile_error).into()
+    record::expand(&input).unwrap_or_else(Error::into_compile_error).into()
 }
 
 /// Lets an error type become a `ballast_cluster::Error`.

@@ -53,7 +53,10 @@ async fn on_kubernetes() -> (Fake, ControllerService) {
                 .unwrap();
         }
     });
-    let account = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/topology");
+    let account =
+        Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("account-{}", std::process::id()));
+    std::fs::create_dir_all(&account).unwrap();
+    std::fs::write(account.join("token"), "example").unwrap();
     let (fake, controller) = controller().await;
     (fake, controller.with_kubernetes(Some(Kubernetes::new(url, account))))
 }

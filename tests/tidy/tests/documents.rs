@@ -100,7 +100,7 @@ fn each_alert_and_each_reason_of_a_status_is_in_the_guide() {
     let guide = read("docs/guide/trouble.md");
     let alerts = read("deploy/prometheus/ballast-alerts.yaml");
     let alerts = alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
-    let files = std::fs::read_dir(root().join("daemon/src/admin/status")).expect("it is there");
+    let files = std::fs::read_dir(root().join("crates/control/src/status")).expect("it is there");
     let files = files.flatten().map(|file| file.path()).filter(|path| path.is_file());
     let files = files.map(|path| read(&path.to_string_lossy()));
     let status: String =

@@ -170,9 +170,9 @@ fn with_slices(script: &str) -> BTreeSet<String> {
 fn a_change_of_a_crate_calls_for_every_slice_that_is_built_from_it() {
     let cases: [(&str, &[&str], &[&str]); 7] = [
         ("tests/e2e/tests/csi_backups.rs", &["csi"], &["seeds"]),
-        ("crates/api/proto/ballast/v1/admin.proto", &["csi", "kubernetes"], &["seeds", "fuzz"]),
+        ("crates/api/proto/ballast/v1/admin.proto", &["csi", "kubernetes", "seeds"], &["fuzz"]),
         ("crates/cluster/src/lib.rs", &["processes", "seeds", "scale", "volumes"], &[]),
-        ("crates/volume/src/removed.rs", &["processes", "fuzz", "long-run"], &[]),
+        ("crates/volume/src/lib.rs", &["processes", "fuzz", "long-run"], &[]),
         ("csi-shim/src/lib.rs", &["guest", "conformance"], &["simulator", "faults"]),
         ("crates/operator/src/lib.rs", &["kubernetes-life"], &["conformance", "csi"]),
         ("tests/sim/src/lib.rs", &["simulator", "scale"], &["processes"]),
