@@ -1,5 +1,3 @@
-//! A node's configuration.
-
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,7 +25,6 @@ pub const SLEEP_AFTER: Duration = Duration::from_secs(10);
 /// than the restart of a machine.
 pub const VOTER_PATIENCE: Duration = Duration::from_mins(5);
 
-/// A node, and where it is reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contact {
     pub node: NodeId,
@@ -57,7 +54,6 @@ pub struct NodeConfig {
     /// Addresses of any nodes of the cluster, if the file does not list them.
     pub join: Vec<Address>,
     pub labels: BTreeMap<String, String>,
-    /// See [`VOTER_PATIENCE`].
     pub voter_patience: Duration,
     /// How long the planner waits before it moves replicas unasked.
     pub patience: Patience,
@@ -75,9 +71,7 @@ pub struct NodeConfig {
     pub exposure: ExposureV1,
     /// The wrapping keys, which all shards of a process share too.
     pub keys: Arc<Keyring>,
-    /// Most NBD clients of this shard.
     pub nbd_connections: usize,
-    /// Most NVMe connections to this shard.
     pub nvme_connections: usize,
     pub raft: RaftSettings,
     /// Whether a volume's leader moves to the node that serves its writer.
@@ -106,7 +100,6 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// With defaults for everything that has one.
     pub fn new(cluster: ClusterId, node: NodeId, pool: PathBuf, listed: Vec<Contact>) -> Self {
         Self {
             cluster,

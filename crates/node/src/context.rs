@@ -30,9 +30,7 @@ pub struct ShardContext {
     pub(crate) pool: Pool,
     pub(crate) buffers: BufferPool,
     pub(crate) pace: Rc<Pace>,
-    /// When the shard was started.
     pub(crate) begun: Instant,
-    /// How long it took to open the pool.
     pub(crate) opened_in: Duration,
     pub(crate) recovery: RecoveryReport,
     /// Why the shard's own pool did not open, if `pool` only stands in for it.
@@ -79,7 +77,6 @@ impl ShardContext {
     }
 }
 
-/// Runs `work` until it ends or the shard stops serving.
 pub(crate) async fn until_stopped(stopping: &watch::Sender<bool>, work: impl Future<Output = ()>) {
     let mut stopping = stopping.subscribe();
     tokio::select! {

@@ -1,5 +1,3 @@
-//! Why a node could not be formatted or started.
-
 use std::io;
 
 use ballast_block::{Level, NodeId, ShardId};

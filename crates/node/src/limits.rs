@@ -66,7 +66,6 @@ pub const STAND_IN_BYTES: u64 = 160 << 20;
 /// Replicas are milliseconds apart, unless one is cut off from the leader.
 pub const PIN_WAIT_MS_MAX: u64 = 500;
 
-/// Blocks of the largest possible volume.
 pub(crate) const VOLUME_BLOCKS_MAX: u64 = VOLUME_BYTES_MAX / BLOCK_SIZE_U64;
 
 /// Bytes of a volume that one block status reply covers. Each block is looked up, and the result

@@ -201,12 +201,10 @@ impl Node {
         }
     }
 
-    /// What an administrator can ask of this shard.
     pub fn admin(&self) -> &Admin {
         &self.modules.admin
     }
 
-    /// What lets this shard stop and return unnoticed.
     pub fn upkeep(&self) -> &Upkeep {
         &self.modules.upkeep
     }
@@ -220,7 +218,6 @@ impl Node {
         self.modules.hosts.nbd_addresses()
     }
 
-    /// The identity that this process presents to its peers.
     pub fn identity(&self) -> Identity {
         self.modules.links.identity()
     }
@@ -238,12 +235,10 @@ impl Node {
         &self.modules.context.pool
     }
 
-    /// The volume group's member on this node, if it runs.
     pub fn volume_group(&self, group_id: GroupId) -> Option<VolumeGroup> {
         self.modules.groups.volume_group(group_id)
     }
 
-    /// The cluster group's member, if this shard has it.
     pub fn cluster_group(&self) -> Option<&Group> {
         self.modules.cluster.group()
     }

@@ -37,7 +37,6 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 const PAGE_TIME: Duration = Duration::from_millis(8);
 const PAGE_BYTES_MIN: usize = 32 << 10;
 
-/// What a page is copied for.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Copying {
     /// A volume that lacks a replica.

@@ -42,7 +42,6 @@ pub struct TlsConfig {
     pub takes_secrets: bool,
 }
 
-/// Who is at the other end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Caller {
     /// A process of this machine that may open one of the node's Unix sockets.
@@ -72,7 +71,6 @@ impl Caller {
         self.identity().map_or(Role::Admin, Identity::role)
     }
 
-    /// Who it has proved to be.
     pub fn identity(&self) -> Option<&Identity> {
         match self {
             Self::Certified(certified) => Some(&certified.identity),
@@ -81,7 +79,6 @@ impl Caller {
         }
     }
 
-    /// Its name, if it is a host.
     pub fn host(&self) -> Option<&str> {
         self.identity().filter(|identity| identity.role() == Role::Host).map(Identity::name)
     }
@@ -98,7 +95,6 @@ impl fmt::Display for Caller {
     }
 }
 
-/// Why a caller is kept out: what is missing, and the remedy.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum Denial {
     #[error("the called node requires TLS for {0}, and the connection has none: {remedy}", remedy = remedy(*.0))]
@@ -222,7 +218,6 @@ impl fmt::Debug for Security {
 }
 
 impl Security {
-    /// For a node with a certificate.
     pub fn new(tls: TlsConfig) -> Self {
         Self { tls: Some(tls), ..Self::default() }
     }
@@ -231,7 +226,6 @@ impl Security {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The node's own, if it has any.
     pub fn certificates(&self) -> Option<&Certificates> {
         self.tls.as_ref().map(|tls| &*tls.certificates)
     }
@@ -266,7 +260,6 @@ impl Security {
         }
     }
 
-    /// Whether that traffic must have TLS here.
     pub(crate) fn requires(&self, traffic: Traffic) -> bool {
         self.is_required(&self.state().rules, traffic)
     }
@@ -326,10 +319,8 @@ impl Security {
         }
     }
 
-    /// Whether a caller may have that traffic with this node at `now_ms`.
-    ///
-    /// # Errors
-    /// [`Denial`], which the caller should pass to [`Self::note_refusal`].
+    /// Whether a caller may have that traffic with this node. Pass a denial to
+    /// [`Self::note_refusal`].
     pub fn check(&self, traffic: Traffic, caller: &Caller, now_ms: u64) -> Result<(), Denial> {
         self.judge(&self.state().rules, traffic, caller)?;
         check_expiry(caller, now_ms)
@@ -437,7 +428,6 @@ impl Security {
         tracing::warn!(target: AUDIT, %traffic, from, caller = caller.to_string(), why, "refused");
     }
 
-    /// How many callers were refused since the start.
     pub fn refusals(&self, traffic: Traffic) -> u64 {
         self.refusals[traffic as usize].load(Ordering::Relaxed)
     }

@@ -116,7 +116,6 @@ impl ShardChannels {
         self.all[&shard].is_open.store(true, Release);
     }
 
-    /// Whether the shard is still opening its pool.
     pub(crate) fn is_starting(&self, shard: ShardId) -> bool {
         self.all
             .get(&shard)
@@ -144,7 +143,6 @@ impl ShardChannels {
             .send_if_modified(|all| if is_reached { all.insert(node) } else { all.remove(&node) });
     }
 
-    /// Whether shard 0 has a link to the node.
     pub(crate) fn is_reached(&self, node: NodeId) -> bool {
         self.reached.borrow().contains(&node)
     }

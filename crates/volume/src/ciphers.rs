@@ -21,7 +21,6 @@ use thiserror::Error;
 use crate::state::keys::{DataKeyV1, Keys, Under};
 use crate::state::keys_in;
 
-/// Why blocks can't be encrypted or decrypted here.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum Locked {
     #[error("the key {0} with the fingerprint {print:016x} is missing", print = .0.fingerprint)]

@@ -26,7 +26,6 @@ pub const HOLD_MAX: Duration = Duration::from_millis(HOLD_MS_MAX);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldCut {
     pub cut: Cut,
-    /// How long the hold has lasted.
     pub held: Duration,
 }
 

@@ -189,7 +189,6 @@ pub async fn replay_log(replica: &Replica) -> Result<OfflineVolume, DecodeStateE
     })
 }
 
-/// The index of the first entry that `replica` has not applied.
 fn next_index(replica: &Replica) -> u64 {
     replica.applied().map_or(0, |id| id.index + 1)
 }

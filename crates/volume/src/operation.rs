@@ -1,5 +1,3 @@
-//! The requests that a volume's member executes, and their results.
-
 use std::rc::Rc;
 
 use ballast_block::checksum::crcs_at;
@@ -65,7 +63,6 @@ pub enum ExecuteError {
     /// answered, or the volume's data key has changed. Retry with the same request number.
     #[error("not admitted yet: the write was not proposed")]
     NotAdmittedYet,
-    /// The operation failed for good.
     #[error(transparent)]
     Failed(#[from] IoError),
 }

@@ -8,7 +8,6 @@ use ballast_raft_store::replica::{DamagedBlock, LostBlock};
 use ballast_secure::at_rest::Keyring;
 use futures_util::future::LocalBoxFuture;
 
-/// What a write waits for between its reservation and its proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waits {
     /// A slot of the I/O scheduler of the leader's pool.

@@ -12,7 +12,6 @@ use ballast_block::limits::TRANSFER_BYTES_MAX;
 
 use crate::operation::Operation;
 
-/// Splits `range` into pieces that each fit one operation.
 pub fn pieces(range: ByteRange) -> impl Iterator<Item = ByteRange> {
     let step = TRANSFER_BYTES_MAX as u64;
     let is_one = is_one_piece(range);

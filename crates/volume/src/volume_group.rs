@@ -43,7 +43,6 @@ pub struct VolumeGroup {
 }
 
 impl VolumeGroup {
-    /// Starts `replica` as a member of its group.
     pub async fn start<N>(
         env: Env,
         replica: Replica,
@@ -183,7 +182,6 @@ impl VolumeGroup {
         rewrite::run(&self.context, &self.writes).await;
     }
 
-    /// The progress of the rewrite that this member runs.
     pub fn progress(&self) -> Option<Progress> {
         self.writes.rewrite_progress.get()
     }

@@ -2,9 +2,9 @@
 //!
 //! A pool is raised before it can hold any data of the new level, so that an older version refuses
 //! it with a clear error instead of misreading it. All pools are therefore raised first, and then
-//! the cluster, by an entry in the cluster group (`crates/cluster/src/commands/cluster.rs` decides). A pool
-//! that joins later is raised when a peer reports the level, before that connection carries
-//! anything else.
+//! the cluster, by an entry in the cluster group (`crates/cluster/src/commands/cluster.rs`
+//! decides). A pool that joins later is raised when a peer reports the level, before that
+//! connection carries anything else.
 //!
 //! An updated cluster waits for `level_after`, so that it can go back to the previous release. A
 //! cluster below [`Level::OLDEST`] serves no volume, and rises as soon as it can. That is how a new
@@ -73,7 +73,6 @@ impl Call for LevelAskV1 {
     type Reply = LevelReportV1;
 }
 
-/// A node's report of its feature levels.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct LevelReportV1 {
     /// The highest level that its version supports.
@@ -134,7 +133,6 @@ async fn ask_all(admin: &Admin, pools: Level) -> BTreeMap<NodeId, Option<NodeLev
     futures_util::future::join_all(asks).await.into_iter().collect()
 }
 
-/// The status of the cluster's feature level.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LevelNow {
     /// The current level, which all nodes support.
@@ -146,7 +144,6 @@ pub struct LevelNow {
 }
 
 impl Admin {
-    /// The cluster's level, and what keeps it from rising.
     pub async fn level(&self) -> LevelNow {
         let level = self.cluster_state().level();
         if level >= Level::NEWEST {

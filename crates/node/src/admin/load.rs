@@ -29,7 +29,6 @@ impl Call for LoadAskV1 {
     type Reply = LoadV1;
 }
 
-/// The counters of a node or shard.
 #[derive(Clone, PartialEq, Message)]
 pub struct LoadV1 {
     /// For how long it has run, in microseconds.
@@ -43,10 +42,8 @@ pub struct LoadV1 {
     pub shards: Vec<u32>,
 }
 
-/// The counters of one volume on one shard.
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeLoadV1 {
-    /// The volume's group.
     #[prost(uint64, tag = "1")]
     pub group_id: u64,
     #[prost(uint32, tag = "2")]
@@ -54,7 +51,6 @@ pub struct VolumeLoadV1 {
     /// `None`, like `writes`, unless the volume is attached through this shard.
     #[prost(message, optional, tag = "3")]
     pub reads: Option<CommandsV1>,
-    /// Hosts' writes.
     #[prost(message, optional, tag = "4")]
     pub writes: Option<CommandsV1>,
     /// How long its requests have waited for their turn on this shard's pool, all added up.
@@ -94,7 +90,6 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The counters of this shard.
 pub fn of_shard(admin: &Admin) -> LoadV1 {
     let shard = admin.links.identity().shard.0;
     let blank = |id: GroupId| VolumeLoadV1 { group_id: id.0, shard, ..Default::default() };

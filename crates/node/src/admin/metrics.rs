@@ -172,7 +172,6 @@ fn flag(value: bool) -> f64 {
 }
 
 impl Admin {
-    /// Sets all gauges and counters to what they are now.
     pub fn collect_metrics(&self) {
         gauge!("ballast_node_ready").set(flag(self.is_ready()));
         pool(self);

@@ -115,12 +115,10 @@ impl Admin {
         })
     }
 
-    /// The cluster's state as this node knows it.
     pub fn cluster_state(&self) -> std::cell::Ref<'_, ClusterState> {
         self.cluster.state()
     }
 
-    /// The cluster's nodes.
     pub fn members(&self) -> Members {
         self.cluster.members()
     }
@@ -222,7 +220,6 @@ impl Admin {
         report.ok_or_else(|| refused(format!("{shard} does not serve")))
     }
 
-    /// This shard's own report.
     pub fn report(&self, cover: Cover) -> NodeReportV1 {
         let mut report = self.groups.report(cover);
         for replica in
@@ -268,7 +265,6 @@ impl Admin {
         self.disk.set(disk);
     }
 
-    /// What was last noted of the pool's disk.
     pub(crate) fn disk(&self) -> DiskNow {
         self.disk.get()
     }
@@ -278,7 +274,6 @@ impl Admin {
         self.watch.replace(Some(watch));
     }
 
-    /// What scrubbing has found on the pool.
     pub fn scrubbed(&self) -> ScrubNow {
         self.repair.scrubbed()
     }

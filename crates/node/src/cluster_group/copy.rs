@@ -18,7 +18,6 @@ use super::member::{PROPOSE_MAX, ProposeClusterError};
 use crate::config::NodeConfig;
 use crate::shards::Proposal;
 
-/// The handle on the cluster group of a shard other than 0.
 pub struct ClusterCopy {
     env: Env,
     pub(super) config: Rc<NodeConfig>,

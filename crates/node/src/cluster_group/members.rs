@@ -10,7 +10,6 @@ use ballast_env::network::Address;
 
 use crate::config::{Contact, NodeConfig};
 
-/// The cluster's nodes, as one of them knows them.
 #[derive(Clone, Debug)]
 pub struct Members {
     own: NodeId,
@@ -62,7 +61,6 @@ impl Members {
         self.all.len()
     }
 
-    /// All nodes but this one.
     pub fn peers(&self) -> impl Iterator<Item = &Contact> {
         self.all().filter(|contact| contact.node != self.own)
     }

@@ -30,9 +30,7 @@ use crate::peers::connection::PeerError;
 
 /// One shard's handle on the cluster group.
 pub enum ClusterGroup {
-    /// On shard 0.
     Member(ClusterMember),
-    /// On the others.
     Copy(ClusterCopy),
 }
 
@@ -43,7 +41,6 @@ pub(crate) enum Changes {
 }
 
 impl Changes {
-    /// Marks all changes so far as seen.
     pub(crate) fn seen(&mut self) {
         match self {
             Self::Applied(applied) => drop(applied.borrow_and_update()),

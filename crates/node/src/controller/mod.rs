@@ -64,7 +64,6 @@ pub enum Requeue {
     Retry,
 }
 
-/// The pace of a [`Controller`].
 #[derive(Clone, Copy, Debug)]
 pub struct Schedule {
     follows_state: bool,

@@ -27,7 +27,6 @@ impl<K: Ord> Triggers<K> {
     }
 }
 
-/// What a round must visit.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Due<K> {
     /// Some of these may no longer exist.

@@ -100,7 +100,6 @@ pub struct Groups {
     logged_as_inactive: RefCell<BTreeSet<ReplicaId>>,
     /// Volume groups that are being started right now.
     changing: RefCell<BTreeSet<GroupId>>,
-    /// Notified when a volume group has started.
     started: Notify,
     /// The loops that follow what the volume groups apply.
     subscribers: RefCell<Vec<Rc<Triggers<GroupId>>>>,
@@ -173,7 +172,6 @@ impl Groups {
         self.cluster.group().cloned().into_iter().chain(volume_groups).collect()
     }
 
-    /// The volume group's member on this shard, if it runs.
     pub(crate) fn volume_group(&self, group_id: GroupId) -> Option<VolumeGroup> {
         self.volume_groups.borrow().get(&group_id).cloned()
     }
@@ -198,7 +196,6 @@ impl Groups {
         queue.take(self.env.now())
     }
 
-    /// The ids of all volume groups that run on this shard.
     fn running_ids(&self) -> Vec<GroupId> {
         self.volume_groups.borrow().keys().copied().collect()
     }
@@ -227,7 +224,6 @@ impl Groups {
         }
     }
 
-    /// This shard.
     pub fn place(&self) -> NodeShard {
         self.config.node.at(self.shard)
     }

@@ -253,7 +253,6 @@ fn voters_in_force(members: &StoredMembership, applied_index: u64) -> Vec<u64> {
     last.iter().filter(|id| before.iter().all(|config| config.contains(id))).copied().collect()
 }
 
-/// Which replicas a report is to cover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cover {
     /// The time of such a report grows with the number of replicas.

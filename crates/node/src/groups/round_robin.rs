@@ -17,7 +17,6 @@ const IN_TURN_MIN: RangeInclusive<usize> = 4..=16;
 /// Rounds within which all have had their turn, unless a loop needs fewer.
 const PASS_ROUNDS: usize = 64;
 
-/// One loop's position among the replicas of its pool.
 pub(crate) struct RoundRobin {
     pass_rounds: usize,
     last: ReplicaId,

@@ -68,11 +68,9 @@ impl Times {
 /// What hosts did with one volume through this node, by kind of command.
 #[derive(Default)]
 pub(crate) struct VolumeMeter {
-    /// Commands that were answered.
     pub(crate) commands: [Cell<u64>; KINDS.len()],
     /// Bytes covered by the successful commands.
     pub(crate) bytes: [Cell<u64>; KINDS.len()],
-    /// Commands that were answered with an error.
     pub(crate) errors: [Cell<u64>; KINDS.len()],
     /// For reads and writes.
     pub(crate) times: [Times; 2],
@@ -136,7 +134,6 @@ impl Meters {
         attached.map(|(group_id, meter)| (*group_id, meter.clone())).collect()
     }
 
-    /// The counters of all volumes that still exist.
     pub(crate) fn volumes(
         &self,
         exists: impl Fn(GroupId) -> bool,

@@ -67,11 +67,9 @@ pub struct Hosts {
     meters: Meters,
     throttles: Rc<Throttles>,
     repeats: Repeats,
-    /// NBD clients connected now.
     nbd_connections: Cell<usize>,
     nbd_sessions: Sessions,
     nbd_sizes: SizesTold,
-    /// Notified whenever a connection closes.
     closed: Notify,
     nvme: nvme::Paths,
     request_memory: Rc<RequestMemory>,
@@ -110,7 +108,6 @@ impl Hosts {
         })
     }
 
-    /// The task that accepts NBD clients at `listener`.
     pub(crate) fn serve_nbd(
         self: &Rc<Self>,
         listener: AnyListener,

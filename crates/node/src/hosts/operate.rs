@@ -93,7 +93,6 @@ impl Call for OperateV1 {
     type Reply = OperateReplyV1;
 }
 
-/// What a host asks of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotQuery {
     Read(ByteRange),
@@ -249,7 +248,6 @@ pub fn decode(message: &OperateV1, payload: &[Bytes]) -> Result<(Origin, Operati
     Ok((origin, operation))
 }
 
-/// The result of an operation at `start` as message and payload.
 pub fn encode_reply(
     start: u64,
     result: Result<OperationReply, ExecuteError>,

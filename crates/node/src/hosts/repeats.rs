@@ -14,7 +14,6 @@ use tokio::sync::Notify;
 /// A write's group, the term in which this node leads that, its attachment and its number.
 pub(super) type WriteKey = (GroupId, u64, AttachmentId, u64);
 
-/// The forwarded writes that are under way here.
 #[derive(Default)]
 pub(super) struct Repeats {
     /// Each with the number of its repeats so far.

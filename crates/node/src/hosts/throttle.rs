@@ -136,7 +136,6 @@ impl Drop for Throttle {
 pub(super) struct Pause(Option<LocalBoxFuture<'static, ()>>);
 
 impl Pause {
-    /// Charges a command that the connection has parsed.
     pub(super) fn charge(&mut self, throttle: Option<&Rc<Throttle>>, command: &IoCommand) {
         match command {
             IoCommand::Flush => {}
@@ -147,7 +146,6 @@ impl Pause {
         }
     }
 
-    /// Charges one command that moves `bytes`.
     pub(super) fn charge_bytes(&mut self, throttle: Option<&Rc<Throttle>>, bytes: u64) {
         self.0 = throttle.and_then(|throttle| throttle.charge(bytes));
     }

@@ -37,7 +37,6 @@ pub async fn format(
     format_granted(env, config, create_bytes, overwrite_foreign, &grant).await
 }
 
-/// Formats a node's first pool with the ids of `grant`.
 pub async fn format_granted(
     env: &Env,
     config: &NodeConfig,

@@ -60,9 +60,7 @@ pub enum JoinError {
 }
 
 /// Asks the cluster to take this machine. `has_pools_of` is the node of its further pools.
-///
-/// # Errors
-/// [`JoinError`]. Asking again is safe.
+/// Asking again after an error is safe.
 pub async fn join(
     env: &Env,
     config: &NodeConfig,

@@ -41,9 +41,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(3);
 pub enum Fate {
     /// A majority survives, so the group resumes by itself when the nodes start.
     HasMajority,
-    /// The group is recovered with these surviving members.
     Recovered(BTreeMap<ReplicaId, Member>),
-    /// The local replica can't serve the volume, for this reason.
     Unfit(String),
 }
 
@@ -64,7 +62,6 @@ pub struct Group {
     shard: usize,
 }
 
-/// What a recovery would do on this node.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The cluster group first, then the volumes that have a replica here.
@@ -80,7 +77,6 @@ pub struct Plan {
     pub replacements: Vec<(String, ReplicaId)>,
     pub revoked: BTreeSet<NodeId>,
     pub level: Level,
-    /// The pools that the recovery declares lost.
     lost: BTreeSet<PoolId>,
     /// Checksum of the nodes and pools that the administrator named as lost.
     decision: u32,
@@ -334,7 +330,6 @@ fn decision_of(state: &ClusterState, lost: &[String]) -> u32 {
     crc32(Vec::from_iter(meant).join(" ").as_bytes())
 }
 
-/// Resolves the names in `lost` to pools.
 fn named(
     state: &ClusterState,
     node: NodeId,

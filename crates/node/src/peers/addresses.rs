@@ -20,7 +20,6 @@ pub(crate) enum Source {
     Inquiry,
 }
 
-/// The latest address from each source, for each node.
 #[derive(Default)]
 pub(crate) struct Addresses {
     known: RefCell<BTreeMap<NodeId, BTreeMap<Source, Address>>>,

@@ -25,7 +25,6 @@ use super::wire::{Frame, Kind};
 
 const REMEDY: &str = "its replicas are lost; replace it: `ballastctl pool replace`";
 
-/// What this process has seen of its peers' starts.
 pub(crate) struct Admission {
     env: Env,
     links: Rc<Links>,

@@ -162,7 +162,6 @@ impl Drop for OpenStream {
     }
 }
 
-/// A frame that waits for its answer.
 struct Sent {
     asked: Asked,
     /// The size of its entries; 0 if it has none.
@@ -179,7 +178,6 @@ impl Sent {
     }
 }
 
-/// What the two halves of a stream share.
 struct Progress {
     /// The frames without an answer, oldest first.
     unanswered: RefCell<VecDeque<Sent>>,
@@ -188,7 +186,6 @@ struct Progress {
     since: Cell<Instant>,
     error: RefCell<Option<PeerError>>,
     changed: tokio::sync::Notify,
-    /// Notified on each reply.
     received: tokio::sync::Notify,
     /// The next frame waits until then.
     rests_until: Cell<Option<Instant>>,
@@ -223,7 +220,6 @@ impl Progress {
     }
 }
 
-/// The task that sends a stream's frames.
 struct Sender {
     client: RaftClient,
     connection: Connection,

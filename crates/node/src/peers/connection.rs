@@ -102,7 +102,6 @@ impl Drop for State {
     }
 }
 
-/// Handle of a connection; clones share it.
 #[derive(Clone)]
 pub struct Connection {
     state: Rc<RefCell<State>>,
@@ -159,10 +158,7 @@ impl Connection {
         }
     }
 
-    /// Sends a call and waits for its answer.
-    ///
-    /// # Errors
-    /// [`PeerError`]; after anything but `NotConnected` and `QueueFull` the call may have happened.
+    /// After any error but `NotConnected` and `QueueFull` the call may have happened.
     pub async fn call<C: Clock>(
         &self,
         clock: &C,
@@ -217,7 +213,6 @@ impl Connection {
         self.state.borrow_mut().last_heard = now;
     }
 
-    /// When the last frame arrived.
     pub fn last_heard(&self) -> Instant {
         self.state.borrow().last_heard
     }
@@ -321,7 +316,6 @@ const FAILURE_TRANSFER_OVER: u8 = 3;
 const FAILURE_ROUND_OVER: u8 = 4;
 const FAILURE_UNKNOWN_CALL: u8 = 5;
 
-/// The body of a [`Kind::Failed`] frame.
 pub fn encode_failure(error: &PeerError) -> bytes::Bytes {
     let code = match error {
         PeerError::ReplicaNotHere => return vec![FAILURE_REPLICA_NOT_HERE].into(),

@@ -55,7 +55,6 @@ impl From<io::Error> for NoLink {
     }
 }
 
-/// A new connection, and the answer to its hello.
 struct Greeted {
     connection: Connection,
     reader: FrameReader<ReadHalf<Secured<AnyStream>>>,

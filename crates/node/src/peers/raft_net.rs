@@ -67,7 +67,6 @@ impl NotesAcks for RaftNet {
 }
 
 impl RaftNet {
-    /// The network of the group that `replica` is a member of.
     pub(crate) fn new(
         links: &Rc<Links>,
         transfers: &Rc<Transfers>,
@@ -245,7 +244,6 @@ impl RaftClient {
     }
 }
 
-/// The facts about a request that are needed to judge its reply.
 #[derive(Clone, Copy)]
 pub(super) struct Asked {
     pub(super) term: u64,

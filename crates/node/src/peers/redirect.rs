@@ -15,7 +15,6 @@ use prost::Message;
 use super::calls::decode;
 use super::connection::PeerError;
 
-/// The code of a call that succeeded.
 pub(crate) const DONE: u32 = 0;
 const NOT_LEADER: u32 = 1;
 const UNAVAILABLE: u32 = 2;
@@ -47,7 +46,6 @@ pub(crate) fn encode_reply(reply: Result<impl Message, Redirect>) -> Bytes {
     }
 }
 
-/// The reverse of [`encode_reply`].
 pub(super) fn decode_reply<M: Message + Default>(body: Bytes) -> Result<M, Redirect> {
     let RedirectV1 { code, hint } = decode(body.clone())?;
     Redirect::check(code, hint)?;
@@ -72,7 +70,6 @@ impl Redirect {
         }
     }
 
-    /// The member that is said to lead.
     pub(crate) fn hint(self) -> Option<Member> {
         match self {
             Self::NotLeader(hint) => hint,

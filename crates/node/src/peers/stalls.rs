@@ -31,7 +31,6 @@ pub(crate) struct Stall {
     pub(crate) last_error: Option<PeerError>,
 }
 
-/// All attempts to resync one replica.
 struct Attempts {
     /// The transfer of the latest.
     transfer: u64,

@@ -35,7 +35,6 @@ pub enum Kind {
     Append = 3,
     /// One answer of a stream.
     AppendReply = 4,
-    /// Ends a stream.
     AppendEnd = 5,
     /// A request (`id` = call); the body names it.
     Call = 6,
@@ -55,7 +54,6 @@ pub struct Frame {
     pub id: u64,
     /// The Raft group that it concerns (also 0 if it concerns none).
     pub group_id: GroupId,
-    /// The sender's replica.
     pub from: ReplicaId,
     /// The receiver's replica. The receiver answers "not here" for an unknown one, and never
     /// creates it (hazard **amnesia**).
@@ -66,7 +64,6 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// A frame without group or payload.
     pub fn plain(kind: Kind, id: u64, body: Bytes) -> Self {
         let none = ReplicaId(0);
         Self { kind, id, group_id: GroupId(0), from: none, to: none, body, payload: Vec::new() }
@@ -106,7 +103,6 @@ impl Frame {
     }
 }
 
-/// Why no more frames can be read from a connection.
 #[derive(Debug, Error)]
 pub enum ReadFrameError {
     #[error("peer connection ended: {0}")]
@@ -178,10 +174,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// The next frame. Not cancel-safe: a caller that drops it drops the connection.
-    ///
-    /// # Errors
-    /// [`ReadFrameError`]; the connection is of no further use.
+    /// Not cancel-safe: the connection is of no further use after a drop or an error.
     pub async fn next(&mut self) -> Result<Frame, ReadFrameError> {
         let mut fixed = [0; HEADER_BYTES];
         self.fill(&mut fixed).await?;

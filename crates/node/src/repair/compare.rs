@@ -96,7 +96,6 @@ pub(crate) struct StretchV1 {
 /// A replica, and where it is.
 pub(crate) type Member = (NodeShard, ReplicaId);
 
-/// Why a replica was not compared, or not read.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub(crate) enum CompareError {
     #[error("its replica is being resynced")]
@@ -240,7 +239,6 @@ fn differing(before: &Stretch, theirs: &Stretch, after: &Stretch, range: &Range<
     blocks.iter().filter(differs).copied().collect()
 }
 
-/// The result of comparing a stretch with another replica.
 #[derive(Debug, Default)]
 pub(crate) struct Compared {
     pub(crate) blocks: Vec<u64>,
@@ -321,7 +319,6 @@ impl Difference {
     }
 }
 
-/// Collects every replica's version of a block.
 pub(crate) async fn sides(repair: &Repair, group_id: GroupId, block: u64) -> Difference {
     let wanted = StretchAskV1::of(block..block + 1);
     let mut sides = Vec::new();

@@ -88,7 +88,6 @@ pub struct ChangeV1 {
     pub damaged: bool,
 }
 
-/// The snapshots that come with a pin.
 pub fn decode_snapshots(list: &[SnapshotV1]) -> Result<Snapshots, PeerError> {
     SnapshotV1::snapshots(list)
         .ok_or_else(|| PeerError::Refused("a snapshot's id is damaged".into()))
@@ -113,7 +112,6 @@ pub fn encode_page(page: DiffPage) -> (ResyncPageV1, Vec<Bytes>) {
     (ResyncPageV1 { records: records.collect(), next: page.next, partly }, payload)
 }
 
-/// The reverse of [`encode_page`].
 pub fn decode_page(page: ResyncPageV1, payload: &[Bytes]) -> Result<DiffPage, PeerError> {
     let mut blocks = payload.first().cloned().unwrap_or_default();
     let mut records = Vec::with_capacity(page.records.len());

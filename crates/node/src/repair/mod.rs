@@ -45,7 +45,6 @@ use crate::pace::Pace;
 use crate::peers::links::Links;
 use crate::peers::transfers::Transfers;
 
-/// How often logs are checked against their retention bound.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's resync totals since it started.
@@ -55,7 +54,6 @@ pub struct Resyncs {
     pub received: u64,
     /// Bytes that peers pulled from it.
     pub sent: u64,
-    /// Resyncs installed here.
     pub installed: u64,
 }
 

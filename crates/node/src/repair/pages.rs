@@ -193,7 +193,6 @@ pub(super) fn changed(pin: &Pin) -> u64 {
     pin.bytes_written_since().min(replica.used_bytes_max() + replica.history_bytes())
 }
 
-/// The payload of a page, in bytes.
 pub(super) fn page_bytes(page: &DiffPage) -> u64 {
     let bytes = page.records.iter().map(|record| match &record.change {
         DiffChange::Hole | DiffChange::Damaged { .. } => 0,

@@ -233,7 +233,6 @@ enum Stopped {
     Here(ResyncError),
 }
 
-/// Pulls what is lost from one peer.
 async fn fill(
     repair: &Repair,
     group: &Group,

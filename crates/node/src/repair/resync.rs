@@ -161,7 +161,6 @@ fn first_base(replica: &Replica, sequence: Sequence, is_continued: bool) -> Resy
     }
 }
 
-/// A resync that a local replica is receiving.
 pub(crate) struct Incoming {
     resync: Resync,
     base: ResyncBase,
@@ -253,7 +252,6 @@ enum Stopped {
     NotTaken(ResyncError),
 }
 
-/// A transfer that a peer offered.
 struct Pulling<'a> {
     repair: &'a Repair,
     source: Source<'a>,

@@ -21,7 +21,6 @@ const AGE_MIN: Duration = Duration::from_millis(250);
 /// A round that took this part of the time of the one before, or more, is the last.
 const SHRINK: f64 = 2.0 / 3.0;
 
-/// The round in which one replica is.
 #[derive(Clone, Copy)]
 pub(super) struct Round {
     transfer: u64,
@@ -55,7 +54,6 @@ impl Round {
     }
 }
 
-/// The rounds of the replicas that this shard fills.
 #[derive(Default)]
 pub(super) struct Rounds(BTreeMap<ReplicaId, Round>);
 

@@ -24,7 +24,6 @@ use crate::limits::{SCRUB_BYTES_PER_SECOND_MAX, SCRUB_BYTES_PER_SECOND_MIN};
 /// Delay before the first pass, as a starting node has more urgent work.
 const BEGIN_AFTER: Duration = Duration::from_secs(10);
 
-/// How often unrepaired and differing blocks are rechecked.
 const RECHECK_INTERVAL: Duration = Duration::from_mins(5);
 
 /// How often a pass stores its position, if hosts cause no checkpoints.
@@ -171,10 +170,8 @@ async fn compare_with_next(
     outcome
 }
 
-/// The rate limit of a pass.
 struct Pace {
     bytes_per_second: u64,
-    /// When the position was last stored.
     saved: Instant,
 }
 

@@ -58,7 +58,6 @@ impl BlockV1 {
     }
 }
 
-/// The stored form of [`Scrubs`].
 #[derive(Clone, PartialEq, Message)]
 struct ScrubsV1 {
     #[prost(message, required, tag = "1")]
@@ -99,7 +98,6 @@ pub(crate) struct Scrubs {
 }
 
 impl Scrubs {
-    /// Takes the state from the pool's checkpoint.
     pub(super) fn load(pool: &Pool) -> Self {
         let stored = ScrubsV1::decode(pool.scrub_state()).expect("a checkpoint has a checksum");
         let ScrubsV1 { progress, unrepaired, differing, outvoted } = stored;
@@ -130,7 +128,6 @@ impl Scrubs {
         self.hand_to_pool();
     }
 
-    /// Counts what a scrub has read, and the damage in that.
     pub(super) fn note_read(&self, bytes: u64, damaged: u64) {
         add(&self.bytes, bytes);
         add(&self.damaged, damaged);

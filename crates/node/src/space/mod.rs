@@ -88,7 +88,6 @@ impl Space {
         Kept { space: self.clone(), nodes, bytes }
     }
 
-    /// Whether one of `nodes` is nearly full.
     pub(crate) fn is_scarce(&self, nodes: &[NodeShard]) -> bool {
         self.table.is_scarce(nodes, note_own_space(self))
     }

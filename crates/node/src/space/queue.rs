@@ -34,9 +34,7 @@ impl SpaceClaim {
 
 pub(crate) struct Waiter {
     pub(crate) claim: SpaceClaim,
-    /// The nodes on which it needs space.
     pub(crate) nodes: Vec<NodeShard>,
-    /// When it first entered the queue.
     pub(crate) since: Instant,
     /// The write waits for a full pool and not for credit, so it blocks no other write.
     pub(crate) held: Cell<bool>,
@@ -135,7 +133,6 @@ impl SpaceQueue {
         first.is_some_and(|((of, ..), _)| *of == group_id)
     }
 
-    /// Whether a queued write waits for space on `node`.
     pub(crate) fn is_awaited(&self, node: NodeShard) -> bool {
         self.awaited.contains(&node)
     }

@@ -56,7 +56,6 @@ impl SpaceReportV1 {
         report
     }
 
-    /// The time until the next report.
     pub(super) fn interval(&self) -> Duration {
         if self.full || self.credit < CREDIT_SHORT { TELL_INTERVAL_SHORT } else { TELL_INTERVAL }
     }

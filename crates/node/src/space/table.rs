@@ -34,7 +34,6 @@ use crate::limits::{NO_SPACE_SECONDS_MAX, SPACE_AHEAD_MS};
 /// Older reports are ignored: the node lags or is gone.
 const FRESH_MAX: Duration = Duration::from_secs(2);
 
-/// Minimum time between two scans of the queue.
 const SERVE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Credit that a write leaves if it overtakes others, in bytes: more than any of them needs.
@@ -92,7 +91,6 @@ impl Shares {
     }
 }
 
-/// The space reports of all nodes, and the reservations against them.
 pub struct SpaceTable {
     heard: RefCell<BTreeMap<NodeShard, NodeSpace>>,
     shares: RefCell<Shares>,
@@ -100,14 +98,12 @@ pub struct SpaceTable {
     /// Bytes reserved on each node for writes that wait to be proposed.
     kept: RefCell<BTreeMap<NodeShard, u64>>,
     pub(super) queue: RefCell<SpaceQueue>,
-    /// When the queue was last scanned.
     served: Cell<Instant>,
     /// How long a write that adds blocks waits for a full pool.
     patience: Duration,
 }
 
 impl NodeSpace {
-    /// Whether the report is recent enough to use.
     fn counts(&self, now: Instant) -> bool {
         now.since(self.at) <= FRESH_MAX
     }
@@ -161,7 +157,6 @@ impl SpaceTable {
         nodes.iter().for_each(|node| *kept.entry(*node).or_default() += bytes);
     }
 
-    /// The reverse of [`Self::keep`].
     pub(super) fn let_go(&self, nodes: &[NodeShard], bytes: u64) {
         let mut kept = self.kept.borrow_mut();
         nodes.iter().for_each(|node| *kept.get_mut(node).expect("it was kept") -= bytes);

@@ -8,7 +8,6 @@ use ballast_raft_store::replica::Replica;
 
 use super::Space;
 
-/// How often the replicas are checked for a pending recount.
 const ROUND: Duration = Duration::from_secs(1);
 
 /// A real sleep, not a yield: only a sleep lets the runtime poll sockets and disk before the next

@@ -29,7 +29,6 @@ use crate::groups::Groups;
 use crate::hosts::Hosts;
 use crate::peers::links::Links;
 
-/// The upkeep of one shard.
 pub struct Upkeep {
     env: Env,
     config: Rc<NodeConfig>,

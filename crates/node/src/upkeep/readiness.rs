@@ -24,7 +24,6 @@ const LEADERLESS_MAX: Duration = Duration::from_mins(5);
 /// How long the writer of a volume is given to connect its NVMe path again, if it has one.
 const PATHS_MAX: Duration = Duration::from_secs(10);
 
-/// What a shard still waits for.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum NotInSync {
     #[error("the cluster has not accepted the pool of {0} yet: see `ballastctl status`")]

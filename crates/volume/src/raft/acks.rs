@@ -32,7 +32,6 @@ const TELL_AGAIN: Duration = Duration::from_secs(1);
 /// write for longer.
 const CROWDED_FOR: Duration = Duration::from_secs(1);
 
-/// A member's acknowledgement to a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answer {
     pub term: u64,
@@ -65,7 +64,6 @@ pub struct Acks {
     heard: Rc<Notify>,
 }
 
-/// A network that records members' acknowledgements.
 pub trait NotesAcks {
     fn acks(&self) -> Acks;
 }

@@ -29,7 +29,6 @@ const NEAR_ENTRIES: u64 = 256;
 /// a mere pause does not count.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(2);
 
-/// How often the members' answers are checked.
 const RECHECK: Duration = Duration::from_millis(10);
 
 impl Group {

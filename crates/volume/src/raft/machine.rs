@@ -50,16 +50,13 @@ pub enum Decision {
 
 /// The replicated state of a group: pure, deterministic, the same on every replica.
 pub trait Machine: 'static {
-    /// Decides on a command and changes the state accordingly.
     fn decide(&mut self, command: &Command) -> Decision;
 
     /// The whole state, in a versioned encoding.
     fn encode(&self) -> Bytes;
 
     /// Replaces the state with the encoded one; empty bytes mean the state at creation.
-    ///
-    /// # Errors
-    /// [`DecodeStateError`]; the state is then unusable and the replica must not start.
+    /// After an error the state is unusable, and the replica must not start.
     fn restore(&mut self, state: &[u8]) -> Result<(), DecodeStateError>;
 
     /// The group's write counter.
@@ -80,7 +77,6 @@ pub trait Machine: 'static {
     fn after_accepted_loss(&mut self) {}
 }
 
-/// openraft's state machine of one replica.
 pub struct StateMachine {
     replica: Replica,
     machine: Rc<RefCell<dyn Machine>>,

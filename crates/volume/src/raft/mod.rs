@@ -120,7 +120,6 @@ pub enum StartGroupError {
     RaftRefused { group_id: GroupId, problem: String },
 }
 
-/// Why a proposal has no result on this node.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum ProposeError {
     /// This replica does not lead. The proposal's outcome is unknown.
@@ -148,7 +147,6 @@ struct Inner {
     started: Instant,
     /// Until then this process neither votes nor campaigns (hazard **stale-lease-read**).
     quiet_until: Instant,
-    /// How many [`ElectionHold`]s exist for this member.
     election_holds: Cell<u32>,
     backs_candidate_until: Cell<Instant>,
     /// The last contact from a leader. Updated only while this replica's map has lost blocks.
@@ -162,7 +160,6 @@ struct Inner {
 }
 
 impl Group {
-    /// Starts the member `replica` of its group.
     pub async fn start<M, N>(
         env: Env,
         replica: Replica,
@@ -399,17 +396,14 @@ impl Group {
         read(self.inner.raft.server_metrics().borrow_watched().membership_config.membership())
     }
 
-    /// Whether the group has voters besides this replica.
     pub fn has_other_voters(&self) -> bool {
         self.with_membership(|members| members.voter_ids().any(|id| id != self.replica().id().0))
     }
 
-    /// Where a member of this group runs.
     pub fn place_of(&self, member: Member) -> NodeShard {
         member.place(self.inner.settings.home)
     }
 
-    /// Where the leader runs, as far as this replica knows.
     pub fn leader_place(&self) -> Option<NodeShard> {
         self.leader().map(|member| self.place_of(member))
     }

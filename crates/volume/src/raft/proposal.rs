@@ -26,7 +26,6 @@ pub(crate) struct Proposal {
     responder: ProgressResponder<TypeConfig, Written>,
 }
 
-/// The pending result of a proposal.
 pub(crate) struct Answer(OneshotReceiverOf<TypeConfig, Written>);
 
 impl Proposal {

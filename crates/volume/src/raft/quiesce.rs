@@ -96,7 +96,6 @@ impl Group {
         true
     }
 
-    /// Has `tell` called whenever the group wakes.
     pub fn when_woken(&self, tell: impl Fn() + 'static) {
         assert!(self.inner.when_woken.set(Box::new(tell)).is_ok(), "a group has one owner");
     }
@@ -168,7 +167,6 @@ impl Group {
         }
     }
 
-    /// Whether it has had a request since then.
     pub fn was_used_after(&self, since: Instant) -> bool {
         self.inner.used.get() > since
     }

@@ -40,7 +40,6 @@ pub enum Reads {
     ReadIndex,
 }
 
-/// How often a leader rechecks its closed gate.
 const RECHECK: Duration = Duration::from_millis(2);
 
 /// Longest wait for the answers of a majority before it is asked again.
@@ -111,7 +110,6 @@ fn other_leader(metrics: &RaftMetrics<TypeConfig>) -> Option<Member> {
 }
 
 impl ReadGate {
-    /// Creates a closed gate.
     pub(super) fn new(
         env: Env,
         raft: GroupRaft,
@@ -124,7 +122,6 @@ impl ReadGate {
         Self { env, raft, replica, acks, lease, reads, asked, shut_in }
     }
 
-    /// Shuts the gate for the rest of `term`.
     pub fn shut(&self, term: u64) {
         self.shut_in.set(self.shut_in.get().max(Some(term)));
     }
@@ -186,9 +183,7 @@ impl ReadGate {
     /// Confirms leadership before a reply to a host. Unless reads rely on the lease alone, waits
     /// until a majority has acknowledged a request of `term` that was sent after this call. Every
     /// write that any leader acknowledged earlier is then applied here.
-    ///
-    /// # Errors
-    /// [`GateShut`], after one lease period at most.
+    /// Fails after one lease period at most.
     pub async fn confirm(&self, term: u64) -> Result<(), GateShut> {
         if self.reads == Reads::Lease || self.env.is_planted(PlantedBug::SkippedReadGate) {
             return Ok(());

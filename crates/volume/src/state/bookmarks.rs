@@ -10,7 +10,6 @@ use prost::Message;
 /// Bookmarks of snapshots that users have deleted. A backup program needs only its last one.
 const BOOKMARKS_MAX: usize = 32;
 
-/// What a change of snapshots does to the bookmarks.
 #[derive(Clone, PartialEq, Message)]
 pub struct SetBookmarksV1 {
     /// The ids of those deleted snapshots that users have made.

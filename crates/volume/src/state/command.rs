@@ -9,7 +9,6 @@ use super::bookmarks::SetBookmarksV1;
 use super::content::Content;
 use super::keys::SetKeysV1;
 
-/// A control command as stored in the log.
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeCommandV1 {
     /// The command. A replica halts at an unknown one and never skips it.
@@ -55,7 +54,6 @@ pub struct RewriteV1 {
     pub skip_damaged: bool,
 }
 
-/// Ends a rollback or a flatten.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct EndRewriteV1 {
     /// Its number. The command changes nothing if another one has taken its place.
@@ -90,7 +88,6 @@ pub struct SetSnapshotsV1 {
 }
 
 impl SetSnapshotsV1 {
-    /// The command that does all of this under `revision`.
     pub fn new(revision: u64, cut: &[SnapshotId], delete: &[SnapshotId], end: bool) -> Self {
         let bytes = |ids: &[SnapshotId]| ids.iter().map(|id| id.as_bytes().into()).collect();
         Self { revision, cut: bytes(cut), delete: bytes(delete), end, ..Self::default() }
@@ -220,7 +217,6 @@ pub struct ControlReply {
     pub size: u64,
     #[prost(message, required, tag = "4")]
     pub(crate) content: SetContentV1,
-    /// Whether anything was ever written to the volume.
     #[prost(bool, tag = "5")]
     pub ever_written: bool,
 }

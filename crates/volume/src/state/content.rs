@@ -24,7 +24,6 @@ pub enum Content {
     Raw,
 }
 
-/// The content record as stored in the volume's state.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ContentV1 {
     #[prost(uint32, tag = "1")]
@@ -36,7 +35,6 @@ pub(crate) struct ContentV1 {
     formatter: Option<u64>,
 }
 
-/// What a volume holds, and who is formatting it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ContentRecord {
     content: Content,
@@ -58,7 +56,6 @@ impl Author {
         lease.map_or(Self::Administrator, Self::Holder)
     }
 
-    /// The reverse of [`Self::under`].
     pub fn lease(self) -> Option<Epoch> {
         match self {
             Self::Administrator => None,

@@ -97,7 +97,6 @@ struct ExcerptV1 {
     keys: Option<Keys>,
 }
 
-/// What a stored block is under.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Under<'a> {
     Nothing,

@@ -60,7 +60,6 @@ impl LeaseTable {
         self.grants.iter().find(|grant| grant.epoch == epoch).copied()
     }
 
-    /// Whether `epoch` names a lease that is not in force.
     pub fn has_ended(&self, epoch: Option<Epoch>) -> bool {
         epoch.is_some_and(|epoch| self.grant(epoch).is_none())
     }

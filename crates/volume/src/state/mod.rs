@@ -201,7 +201,6 @@ impl VolumeState {
         self.keys.plain_until(self.sequence)
     }
 
-    /// The volume's rollbacks, flattens and rekeys.
     pub fn rewrites(&self) -> &Rewrites {
         &self.rewrites
     }

@@ -40,7 +40,6 @@ pub struct Rewrites {
     /// The number of the last one that was asked for.
     last: u64,
     running: Option<Rewrite>,
-    /// The number of the last rollback that began.
     last_rollback: u64,
     flattened: Option<Sequence>,
     /// How many writes and trims of hosts the running flatten has seen applied.
@@ -49,7 +48,6 @@ pub struct Rewrites {
     recent: VecDeque<Range<u64>>,
 }
 
-/// The rewrites as stored in the volume's state.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RewritesV1 {
     #[prost(uint64, tag = "1")]
@@ -82,7 +80,6 @@ impl Rewrite {
         Some(Self { number: asked.number, goal, skip_damaged: asked.skip_damaged })
     }
 
-    /// The snapshot that it rolls back to.
     pub fn target(&self) -> Option<SnapshotId> {
         match self.goal {
             Goal::Rollback { to, .. } => Some(to),
@@ -97,12 +94,10 @@ impl Rewrite {
 }
 
 impl Rewrites {
-    /// The one that has begun and not ended.
     pub fn running(&self) -> Option<Rewrite> {
         self.running
     }
 
-    /// The snapshot that the volume is being rolled back to.
     pub fn rolling_back_to(&self) -> Option<SnapshotId> {
         self.running?.target()
     }
@@ -169,7 +164,6 @@ impl Rewrites {
         (self.running, self.seen, self.recent) = (None, 0, VecDeque::new());
     }
 
-    /// Notes a host's applied write or trim.
     pub(crate) fn note_host(&mut self, blocks: Range<u64>) {
         if self.running.is_some() {
             if self.recent.len() == FLATTEN_RECENT_WRITES_MAX {

@@ -34,7 +34,6 @@ pub struct Snapshots {
     bookmarks: Bookmarks,
 }
 
-/// The snapshots as stored in the volume's state.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct SnapshotsV1 {
     #[prost(uint64, tag = "1")]

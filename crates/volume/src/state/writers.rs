@@ -27,7 +27,6 @@ struct WriterState {
     applied: BTreeSet<u64>,
 }
 
-/// A writer as stored in the volume's state.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct WriterV1 {
     #[prost(uint64, tag = "1")]
@@ -49,7 +48,6 @@ impl Writers {
         self.0.values().map(|state| state.writer)
     }
 
-    /// The writer with the highest generation.
     pub(crate) fn newest(&self) -> Option<Writer> {
         self.all().max_by_key(|writer| writer.generation)
     }
@@ -67,7 +65,6 @@ impl Writers {
         self.0.insert(new.attachment, state);
     }
 
-    /// Removes the writers whose lease is no longer in force.
     pub(crate) fn keep_leased(&mut self, leases: &LeaseTable) {
         self.0.retain(|_, state| leases.lets_write(state.writer.epoch));
     }

@@ -67,14 +67,12 @@ enum Arrival {
     Completes,
 }
 
-/// When the held writes should be proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Due {
     /// No write is held, or a batch is still in flight.
     Nothing,
     /// The batch is complete or has timed out.
     Now,
-    /// The batch times out at this instant.
     At(Instant),
 }
 
@@ -104,7 +102,6 @@ impl Batches {
         self.held >= BATCHING_WRITES_ENOUGH || (self.held > 0 && all_came)
     }
 
-    /// When the held writes stop waiting.
     fn limit(&self) -> Instant {
         let pause = self.last.after(Duration::from_micros(BATCHING_PAUSE_US_MAX));
         pause.min(self.ended.after(Duration::from_micros(BATCHING_US_MAX)))

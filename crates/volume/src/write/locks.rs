@@ -59,7 +59,6 @@ pub struct RangeLocks {
     table: Rc<RefCell<Table>>,
 }
 
-/// A held lock, released when dropped.
 pub struct RangeLock {
     table: Rc<RefCell<Table>>,
     ticket: u64,

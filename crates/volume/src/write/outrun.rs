@@ -54,7 +54,6 @@ impl Pace {
     }
 }
 
-/// How far a congested follower lags.
 #[derive(Clone, Copy)]
 struct Behind {
     /// Its last entry.

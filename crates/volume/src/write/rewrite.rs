@@ -43,7 +43,6 @@ const FLATTEN_WINDOWS_MAX: usize = 4;
 /// Writes in flight for one MiB of a rewrite, whose changed blocks may be scattered.
 const WINDOW_WRITES_MAX: usize = 8;
 
-/// How far this leader has come with a rewrite.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     pub number: u64,
@@ -59,7 +58,6 @@ pub struct Progress {
     pub waits_for_space: bool,
 }
 
-/// The space that a rewrite of some blocks would take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cost {
     pub write_bytes: u64,

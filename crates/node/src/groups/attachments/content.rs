@@ -23,13 +23,11 @@ use crate::peers::calls::{Call, Tag};
 use crate::peers::links::Lane;
 use crate::peers::redirect::Redirect;
 
-/// A volume's content record, after a request to read or set it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContentReply {
     /// The volume holds something else, so the record was not changed.
     pub refused: bool,
     pub content: Content,
-    /// Whether anything was ever written to the volume.
     pub ever_written: bool,
 }
 
@@ -39,7 +37,6 @@ pub(crate) struct ContentAskV1 {
     /// The kind of content, encoded as in the volume's log; 0 = only read.
     #[prost(uint32, tag = "1")]
     kind: u32,
-    /// The file system type, if the content is a file system.
     #[prost(string, tag = "2")]
     fs_type: String,
     /// The author's lease; 0 = the author is an administrator.
@@ -58,13 +55,10 @@ pub(crate) struct ContentReplyV1 {
     /// The request would destroy data, so nothing was changed.
     #[prost(bool, tag = "3")]
     refused: bool,
-    /// What the volume holds: its kind.
     #[prost(uint32, tag = "4")]
     content: u32,
-    /// The file system type, if the content is a file system.
     #[prost(string, tag = "5")]
     fs_type: String,
-    /// Whether anything was ever written to the volume.
     #[prost(bool, tag = "6")]
     ever_written: bool,
     /// The request was refused because its lease is not in force or is read-only.

@@ -60,7 +60,6 @@ impl Groups {
         &self.attachments
     }
 
-    /// Whether a client of this shard holds that attachment.
     pub(crate) fn attachment_alive_here(&self, ask: AliveAskV1) -> AliveV1 {
         AliveV1 { is_alive: self.attachments.holds(AttachmentId(ask.attachment)), client: None }
     }
@@ -194,7 +193,6 @@ async fn move_leader_to_writer(groups: &Groups, member: &VolumeGroup, node: Node
     }
 }
 
-/// The leader's decision on a request to attach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AttachOutcome {
     /// The attachment that `node` serves may use the volume, which has `size` bytes.

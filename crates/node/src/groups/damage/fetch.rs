@@ -74,7 +74,6 @@ pub(crate) struct EntryReplyV1 {
     /// The entry at that index is committed, and is not known to differ from the requested one.
     #[prost(bool, tag = "1")]
     committed: bool,
-    /// The member has a damaged copy.
     #[prost(bool, tag = "2")]
     has_damaged: bool,
 }
@@ -88,11 +87,9 @@ pub(crate) enum NoCopy {
     InReach,
 }
 
-/// What one member knows about an entry.
 pub(crate) enum Told {
     Payload(Bytes),
     Committed,
-    /// The member has the entry, with a damaged payload.
     Damaged,
     Nothing,
 }

@@ -109,7 +109,6 @@ pub(crate) struct LogReportV1 {
     /// Later entries are in doubt, and may stay or go.
     #[prost(bool, tag = "4")]
     pub(super) has_doubtful_entries: bool,
-    /// The member has lost records that were durable.
     #[prost(bool, tag = "5")]
     pub(super) has_lost_records: bool,
     /// Its last header is damaged, and it knows that another member's log is longer.

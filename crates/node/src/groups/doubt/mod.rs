@@ -154,7 +154,6 @@ fn names_of(groups: &Groups, ids: impl Iterator<Item = GroupId>) -> Option<Strin
     Some(Vec::from_iter(ids.map(name)).join(", ")).filter(|names| !names.is_empty())
 }
 
-/// What a round has done for one replica.
 #[derive(Default)]
 struct Outcome {
     has_dropped: bool,

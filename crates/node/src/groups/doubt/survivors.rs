@@ -18,13 +18,11 @@ use ballast_volume::raft::Group;
 use super::log_report::ask_for_report;
 use crate::groups::{Cover, Groups};
 
-/// The pause between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// How long the survivors may take to start and elect a leader before the log names the wait.
 const QUIET_FOR: Duration = Duration::from_secs(10);
 
-/// Why a recovered replica does not campaign.
 #[derive(Clone, Copy, PartialEq)]
 enum Wait {
     OldState,

@@ -24,7 +24,6 @@ use crate::groups::Groups;
 use crate::groups::damage::fetch::Told;
 use crate::peers::calls::Call;
 
-/// What becomes of an entry in doubt.
 pub(super) enum OnEntry {
     Repair(Bytes),
     /// The entry is committed.
@@ -34,7 +33,6 @@ pub(super) enum OnEntry {
     Wait(Absent),
 }
 
-/// What a suspect learns of its log's end.
 #[derive(Debug, PartialEq)]
 pub(super) enum OnTail {
     /// Nothing beyond this entry can be both committed and on another disk.

@@ -99,7 +99,6 @@ impl Groups {
         call.answer(self, &self.volume_group(group_id).ok_or(Redirect::Unavailable)?).await
     }
 
-    /// A copy of the cluster's record of a volume.
     pub(in crate::groups) fn known_volume(&self, volume: VolumeId) -> Result<Volume, LeaseError> {
         self.cluster.state().volume(volume).cloned().ok_or(LeaseError::VolumeNotFound(volume))
     }

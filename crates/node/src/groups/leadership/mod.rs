@@ -25,7 +25,6 @@ const MOVE_MAX: Duration = Duration::from_millis(1500);
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct MoveLeaderV1 {
-    /// The node to lead.
     #[prost(uint32, tag = "1")]
     node: u32,
     /// The requesting replica, if it is suspect and so accepts entries only from a newer leader; 0
@@ -95,12 +94,10 @@ pub struct MovedV1 {
 
 const REFUSED: u32 = 3;
 
-/// A leader's decision on a request to hand over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Moved {
     /// It has begun the transfer to that node, or is that node.
     To(NodeId),
-    /// The leader stays, for this reason.
     Refused(String),
 }
 

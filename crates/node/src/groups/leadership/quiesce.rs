@@ -34,7 +34,6 @@ const GROUPS_AWAKE_MAX: usize = 64;
 /// Time between two polls for groups that could not be woken yet.
 const ROUND: Duration = Duration::from_millis(100);
 
-/// Time between two polls of a group that has been woken.
 const POLL: Duration = Duration::from_millis(25);
 
 /// How many election timeouts a group may keep the next one waiting. Its own timer goes on.
@@ -85,7 +84,6 @@ impl Groups {
         }
     }
 
-    /// The volume groups that are awake here.
     pub(crate) fn awake(&self) -> Vec<VolumeGroup> {
         let (all, mut woken) = (self.volume_groups.borrow(), self.woken.borrow_mut());
         woken.retain(|id| all.get(id).is_some_and(|member| !member.group().is_asleep()));

@@ -265,7 +265,6 @@ fn set_strays_aside(groups: &Groups, state: &ClusterState) {
     }
 }
 
-/// The groups that have several replicas on this pool.
 fn groups_with_predecessors(groups: &Groups) -> BTreeSet<GroupId> {
     let mut ids: Vec<GroupId> =
         groups.pool.replicas().iter().map(|replica| replica.group_id()).collect();

@@ -43,7 +43,6 @@ const INTERVAL_MIN: Duration = Duration::from_mins(1);
 /// second.
 const INTERVAL_PER_POOL: Duration = Duration::from_secs(1);
 
-/// What the cluster has said about this start of the pool.
 #[derive(Default)]
 pub(in crate::groups) struct Registration {
     state: RefCell<RegistrationState>,
@@ -67,7 +66,6 @@ enum RegistrationState {
     #[default]
     Unannounced,
     Accepted,
-    /// Refused permanently, for this reason.
     Refused(String),
 }
 
@@ -262,7 +260,6 @@ async fn is_taken(groups: &Rc<Groups>, command: &Command) -> bool {
     false
 }
 
-/// The report of this start.
 fn booted(groups: &Groups) -> Command {
     let identity = groups.links.identity();
     Command::Pool(PoolCommand::Booted(NodeBooted {
@@ -308,7 +305,6 @@ pub(super) fn check_is_latest(groups: &Rc<Groups>) {
 }
 
 impl Groups {
-    /// Whether the cluster has accepted this start of the pool.
     pub(crate) fn is_accepted(&self) -> bool {
         *self.registration.state.borrow() == RegistrationState::Accepted
     }
@@ -321,7 +317,6 @@ impl Groups {
         }
     }
 
-    /// Why the cluster group last refused this start.
     pub(crate) fn not_accepted(&self) -> Option<String> {
         self.registration.not_accepted.borrow().clone()
     }
@@ -371,7 +366,6 @@ impl Groups {
         });
     }
 
-    /// Renews the pool's marks while it runs.
     pub(crate) async fn run_renewal(self: Rc<Self>) {
         loop {
             let env = &self.env;

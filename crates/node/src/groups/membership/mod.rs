@@ -248,7 +248,6 @@ fn wanted_of_volume(
 struct Members {
     voters: BTreeSet<u64>,
     known: BTreeMap<u64, Member>,
-    /// A membership change is in progress.
     is_joint: bool,
 }
 

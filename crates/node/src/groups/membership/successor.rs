@@ -136,7 +136,6 @@ async fn ask(groups: &Groups, group_id: GroupId, replica: ReplicaId, why: &str) 
     }
 }
 
-/// The replicas here that `replica` took the place of.
 fn predecessors(groups: &Groups, replica: &Replica) -> Vec<Stored> {
     let mut all = groups.pool.replicas();
     all.retain(|old| old.group_id() == replica.group_id && old.id() < replica.id);

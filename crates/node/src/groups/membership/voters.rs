@@ -31,7 +31,6 @@ enum Step {
     Switch(BTreeSet<ReplicaId>),
 }
 
-/// What the leader remembers between its rounds.
 #[derive(Default)]
 pub(super) struct Voters {
     /// Since when each member has been behind, while this one has led.

@@ -1,7 +1,7 @@
 //! The calls that have a volume's leader hold its hosts' writes for a group of snapshots.
 //!
 //! Only the first call looks for the leader. The others go to the shard that it found, once: while
-//! some volumes hold, there is no time to search. `crates/node/src/admin/snapshot_groups/cut.rs`
+//! some volumes hold, there is no time to search. `crates/control/src/snapshot_groups/cut.rs`
 //! makes the calls, and `crates/volume/src/hold.rs` holds.
 //!
 //! The cluster records the group's members before any leader holds writes. While a volume is
@@ -71,7 +71,6 @@ pub(crate) struct HoldReplyV1 {
     /// Present if the hold has lasted until its own leader's cut.
     #[prost(message, optional, tag = "4")]
     cut: Option<ConfirmedCut>,
-    /// How long the hold lasted.
     #[prost(uint64, tag = "5")]
     held_micros: u64,
 }
@@ -139,7 +138,6 @@ impl LeaderCall for EndHoldV1 {
     }
 }
 
-/// Where a volume's leader was found.
 #[derive(Clone, Copy)]
 pub struct Leader {
     place: NodeShard,
@@ -147,7 +145,6 @@ pub struct Leader {
     reservation: Option<u64>,
 }
 
-/// A hold that has begun.
 #[derive(Clone, Copy)]
 pub struct Held {
     leader: Leader,
@@ -267,7 +264,6 @@ impl Reservations {
         Some(ticket)
     }
 
-    /// The term of a reservation that has not ended.
     pub(super) fn term_of(&self, group_id: GroupId, ticket: u64) -> Option<u64> {
         self.open.borrow().get(&group_id).filter(|open| open.ticket == ticket).map(|open| open.term)
     }
@@ -279,7 +275,6 @@ impl Reservations {
         }
     }
 
-    /// Returns when the volume is not reserved.
     pub(super) async fn until_free(&self, group_id: GroupId) {
         while self.open.borrow().contains_key(&group_id) {
             self.ended.notified().await;

@@ -181,7 +181,6 @@ async fn step(groups: &Groups, member: &VolumeGroup, volume: &Volume) -> Result<
     keyed
 }
 
-/// Commits the open snapshots, and reports the result.
 async fn commit_snapshots(
     groups: &Groups,
     member: &VolumeGroup,

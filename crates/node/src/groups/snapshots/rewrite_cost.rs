@@ -106,7 +106,6 @@ impl Running {
     }
 }
 
-/// The rewrites of the other volumes that share a pool with `volume`.
 pub fn running_beside(state: &ClusterState, volume: &Volume) -> Vec<Running> {
     let pools_of = |volume: &Volume| {
         state.replicas_of(volume.part.group_id).map(|replica| replica.pool).collect()

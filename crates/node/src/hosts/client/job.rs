@@ -115,7 +115,6 @@ impl BlocksRead {
         }
     }
 
-    /// Each block's number and bytes.
     pub fn blocks(&self) -> impl Iterator<Item = (u64, &[u8])> {
         let mut data = self.data.chunks(BLOCK_SIZE);
         let all = self

@@ -46,7 +46,6 @@ pub struct VolumeClient {
     /// The snapshot that the client reads in place of the volume.
     snapshot: Option<OpenSnapshot>,
     is_clone: bool,
-    /// The lease that the attachment was made under.
     epoch: Option<Epoch>,
     size: u64,
     read_only: bool,

@@ -21,13 +21,11 @@ use crate::hosts::operate;
 /// A replica that has not answered is left alone for so many times as long as that has taken.
 const REST_FACTOR: u32 = 10;
 
-/// What a client keeps for such reads.
 #[derive(Default)]
 pub(super) struct Reader {
     /// Held while the leader is asked. It has the number of the last question that has ended, and
     /// whether the answer was yes.
     answered: Mutex<(u64, bool)>,
-    /// How many questions were sent.
     asked: Cell<u64>,
     rests_until: Cell<Instant>,
 }

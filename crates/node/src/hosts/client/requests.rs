@@ -36,7 +36,6 @@ pub(super) struct Request<'a> {
 }
 
 impl Requests {
-    /// Assigns the next number.
     pub(super) fn begin(&self, operation: &Operation) -> Request<'_> {
         let number = self.last.get() + 1;
         self.last.set(number);

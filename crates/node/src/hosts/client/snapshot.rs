@@ -17,7 +17,6 @@ use crate::hosts::Hosts;
 use crate::hosts::operate::{self, SnapshotQuery};
 use crate::peers::leader_search::Backoff;
 
-/// The snapshot that a client reads.
 pub(super) struct OpenSnapshot {
     id: SnapshotId,
     /// The other node that answered last, or that is to be asked first. An attempt at a silent

@@ -24,7 +24,6 @@ use crate::limits::{NBD_HANDSHAKE_SECONDS_MAX, NBD_OPEN_ELECTIONS, NBD_OPEN_SECO
 use crate::security::Caller;
 use crate::shards::HandOverError;
 
-/// The exports of a shard, for one client.
 pub(crate) struct Exports<'a> {
     pub(crate) hosts: &'a Rc<Hosts>,
     /// The client's address, for the log.
@@ -37,7 +36,6 @@ pub(crate) struct Opened {
     pub(crate) attached: Attached,
 }
 
-/// How a connection is attached to its volume.
 pub(crate) enum Attached {
     /// Not at all: the client is in its handshake, or has only asked for a description.
     No,
@@ -57,7 +55,6 @@ impl Attached {
 }
 
 impl Exports<'_> {
-    /// The volumes that the client may open.
     pub(crate) fn list(&self) -> Result<Vec<String>, ListExportsError> {
         access::check_caller(self.hosts, self.caller, self.from)?;
         self.volume_names()
@@ -89,7 +86,6 @@ impl Exports<'_> {
         self.hosts.better_shard(volume.or_else(|| state.find_volume(open.name.volume.as_ref()?))?)
     }
 
-    /// The volume that a client's export name refers to.
     fn volume_of(&self, open: &OpenExport) -> Result<Volume, OpenExportError> {
         if *self.hosts.stopping.borrow() {
             return Err(OpenExportError::ShuttingDown);
@@ -258,7 +254,6 @@ fn open_max(config: &NodeConfig) -> Duration {
     Duration::from_secs(NBD_OPEN_SECONDS_MAX).max(elections).min(most)
 }
 
-/// A human-readable list of the volume's lease holders.
 fn holders(volume: &Volume) -> String {
     let hosts: Vec<&str> = volume.leases.iter().map(|lease| &lease.host[..]).collect();
     if hosts.is_empty() { "another host".to_owned() } else { hosts.join(", ") }

@@ -322,7 +322,6 @@ impl Connection {
         }
     }
 
-    /// Does whatever can be done now: completions, sending, receiving.
     fn poll_progress(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Some(Poll::Ready(why)) = self.pass.as_ref().map(|pass| pass.poll_withdrawn(context))
         {

@@ -135,7 +135,6 @@ impl SessionMember {
         *self.session.ended.borrow()
     }
 
-    /// Completes when the session has ended.
     pub(crate) fn ended(&self) -> impl Future<Output = ()> + use<> {
         let mut ended = self.session.ended.subscribe();
         async move {

@@ -20,7 +20,6 @@ enum IoQueue {
 
 /// Both queues of an association note here what they see.
 pub(super) struct Activity {
-    /// When the host last sent a command.
     heard: Cell<Instant>,
     io_queue: Cell<IoQueue>,
 }

@@ -19,7 +19,6 @@ use crate::counter;
 use crate::hosts::Hosts;
 use crate::hosts::client::VolumeClient;
 
-/// What an association leads to.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     pub(super) subsystem: Subsystem,
@@ -55,14 +54,12 @@ pub(super) enum Ending {
 
 enum Path {
     Standby {
-        /// Whether a leader has decided a request to open the path.
         was_decided: bool,
         /// An administrator wants this path open, even if another one lives.
         takes_over: bool,
     },
     Open {
         client: Rc<VolumeClient>,
-        /// Whether the host has sent I/O on it.
         was_used: bool,
     },
     Over,
@@ -115,7 +112,6 @@ impl Association {
         self.changed.notify_waiters();
     }
 
-    /// Waits until the association is `such`.
     pub(super) async fn until(&self, such: impl Fn(&Self) -> bool) {
         while !such(self) {
             self.changed.notified().await;
@@ -150,7 +146,6 @@ impl Association {
         self.notify();
     }
 
-    /// Whether the host has sent I/O on the open path.
     pub(super) fn was_used(&self) -> bool {
         matches!(*self.path.borrow(), Path::Open { was_used: true, .. })
     }

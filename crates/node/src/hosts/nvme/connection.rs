@@ -29,7 +29,6 @@ use crate::security::{Caller, Denial, Pass};
 use crate::shards::HandOver;
 
 impl Hosts {
-    /// The task that accepts NVMe hosts at `listener`.
     pub(crate) fn serve_nvme(
         self: &Rc<Self>,
         listener: AnyListener,

@@ -23,7 +23,6 @@ use crate::peers::links::Lane;
 /// How long a host without keep-alives may be silent: what the specification suggests.
 const SILENCE_MAX: Duration = Duration::from_mins(2);
 
-/// Longest wait for a node's address.
 const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// Where a node listens for NVMe/TCP hosts.

@@ -68,7 +68,6 @@ impl IoQueue {
         }
     }
 
-    /// Does whatever can be done now: completions, sending, receiving.
     fn poll_progress(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut progress = false;
         while !self.connection.quantum.is_used_up()

@@ -48,9 +48,7 @@ pub(super) struct Paths {
     /// Where this node listens. Only shard 0 knows.
     address: RefCell<Option<Address>>,
     connections: Cell<usize>,
-    /// The associations that have not ended.
     living: RefCell<BTreeMap<Key, Rc<Association>>>,
-    /// Notified when an association is added.
     added: Notify,
     /// The slot of the controller id that was given out last.
     last_slot: Cell<Option<u16>>,
@@ -149,7 +147,6 @@ impl Hosts {
         FlagV1 { flag: here.flag && elsewhere.iter().all(|opened| opened.flag) }
     }
 
-    /// Opens this shard's standbys of a volume.
     pub(crate) async fn open_paths_here(&self, group_id: GroupId) -> FlagV1 {
         let all = self.nvme.of_volume(group_id);
         let opened = join_all(all.iter().map(|association| association.take_over()));

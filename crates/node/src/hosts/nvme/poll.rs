@@ -26,7 +26,6 @@ const LATE: Duration = Duration::from_secs(1);
 /// Rounds between two announcements of an ANA state that the host has not read.
 const REPEAT_ROUNDS: u64 = 5;
 
-/// Rounds between two polls of a standby.
 const POLL_ROUNDS: u64 = 25;
 
 /// Added to a host's limit for keep-alives: they may have queued behind a command for this long.
