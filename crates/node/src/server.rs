@@ -1,4 +1,4 @@
-//! Hands each call of a peer to the module that answers it. Decides nothing itself.
+//! Declares the calls between nodes, and hands each to the module that answers it. Decides nothing.
 //!
 //! Frames come from `crates/node/src/peers/inbound.rs`. Forwarded reads and writes continue in
 //! `crates/node/src/hosts/mod.rs`, and entries in `crates/node/src/groups/raft_server.rs`.
@@ -10,6 +10,7 @@ use ballast_cluster::Pool;
 use ballast_cluster::nodes::{self, NodeError};
 use ballast_cluster::security::Traffic;
 use ballast_env::planted::PlantedBug;
+use ballast_volume::state::command::DetachV1;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
@@ -17,28 +18,47 @@ use openraft::raft::VoteResponse;
 use prost::Message;
 use tokio::sync::mpsc;
 
-use crate::admin::load;
-use crate::admin::load::LoadAskV1;
-use crate::cluster_group::inquiries;
-use crate::groups::{
-    AttachReplyV1, CommitLeasesV1, ContentAskV1, CostAskV1, EndHoldV1, Groups, HoldV1, LeaderCall,
-    MovedV1, PrepareHoldV1, ReportAskV1, RestoredAskV1, SnapshotBytesAskV1, TakeLeadV1,
-    answer_forgotten, answer_log_end, answer_sleep,
+use crate::admin::level::{LevelAskV1, LevelReportV1};
+use crate::admin::load::{self, LoadAskV1, LoadV1};
+use crate::cluster_group::{ClusterCallV1, inquiries};
+use crate::groups::attachments::content::{
+    ContentAskV1, ContentReplyV1, RestoredAskV1, RestoredV1,
 };
-use crate::hosts::job_rate::JobRateAskV1;
+use crate::groups::attachments::leases::{CommitLeasesV1, CommittedV1};
+use crate::groups::attachments::{AliveAskV1, AliveV1, AttachReplyV1, AttachV1};
+use crate::groups::damage::fetch::{BlockV1, EntryReplyV1, EntryV1, HasLostV1};
+use crate::groups::damage::forgotten::{answer_forgotten, answer_log_end};
+use crate::groups::doubt::log_report::{LogAnswerV1, LogReportAskV1};
+use crate::groups::leadership::quiesce::SleepV1;
+use crate::groups::membership::successor::RetireV1;
+use crate::groups::snapshots::holds::{EndHoldV1, HoldReplyV1, HoldV1, PrepareHoldV1};
+use crate::groups::snapshots::queries::{ChangedV1, SnapshotBytesAskV1, SnapshotBytesV1};
+use crate::groups::snapshots::rewrite_cost::{CostAskV1, CostV1};
+use crate::groups::{
+    AcceptLossV1, AcceptedLossV1, ChangedAskV1, Groups, LeaderCall, MoveLeaderV1, MovedV1,
+    NodeReportV1, ReportAskV1, TakeLeadV1,
+};
+use crate::hosts::job_rate::{JobRateAskV1, JobRateV1};
+use crate::hosts::operate::{OperateReplyV1, OperateV1};
 use crate::hosts::{OpenPathsV1, PortalAskV1};
 use crate::modules::Modules;
-use crate::peers::calls::{Call, CallReply, Tag, decode, refused};
+use crate::peers::calls::{Call, CallReply, REPORT_TAG, RaftTag, decode, refused};
 use crate::peers::connection::PeerError;
+use crate::peers::forgotten::{ForgottenV1, LogEndV1};
 use crate::peers::identity::{Identity, Refusal};
 use crate::peers::inquiry::{AnswerV1, InquiryV1};
-use crate::peers::links::Handler;
+use crate::peers::links::{Handler, Lane};
+use crate::peers::raft_codec as codec;
+use crate::peers::redirect::{self, Redirect};
 use crate::peers::tls::check_name;
+use crate::peers::transfers::PartAskV1;
 use crate::peers::wire::Frame;
-use crate::peers::{raft_codec as codec, redirect};
-use crate::repair::encode_page;
+use crate::repair::compare::{StretchAskV1, StretchV1};
+use crate::repair::messages::{ResyncPageAskV1, ResyncPageV1, encode_page};
+use crate::repair::refill::{PinAskV1, PinV1};
 use crate::security::{Caller, Denial, check_dates};
 use crate::shards::SiblingCall;
+use crate::space::SpaceReportV1;
 
 pub(crate) struct Server {
     modules: Weak<Modules>,
@@ -56,26 +76,25 @@ impl Server {
 
 /// A call that has arrived. The type of its request decides that of its reply.
 struct Asked {
-    tag: Tag,
+    tag: u8,
     body: Bytes,
 }
 
 impl Asked {
     fn by(body: &Bytes) -> Result<Self, PeerError> {
-        let tag = body.first().copied().and_then(Tag::from_byte);
-        let tag = tag.ok_or(PeerError::UnknownCall)?;
+        let tag = *body.first().ok_or(PeerError::UnknownCall)?;
         Ok(Self { tag, body: body.slice(1..) })
     }
 
     async fn answer<C: Call>(&self, by: impl AsyncFnOnce(C) -> C::Reply) -> CallReply {
-        self.reply::<C>(&by(self.request()?).await, Vec::new())
+        Ok((by(self.request()?).await.encode_to_vec().into(), Vec::new()))
     }
 
     async fn try_answer<C: Call>(
         &self,
         by: impl AsyncFnOnce(C) -> Result<C::Reply, PeerError>,
     ) -> CallReply {
-        self.reply::<C>(&by(self.request()?).await?, Vec::new())
+        Ok((by(self.request()?).await?.encode_to_vec().into(), Vec::new()))
     }
 
     async fn with_payload<C: Call>(
@@ -83,22 +102,23 @@ impl Asked {
         by: impl AsyncFnOnce(C) -> Result<(C::Reply, Vec<Bytes>), PeerError>,
     ) -> CallReply {
         let (reply, payload) = by(self.request()?).await?;
-        self.reply::<C>(&reply, payload)
+        Ok((reply.encode_to_vec().into(), payload))
+    }
+
+    async fn or_redirect<C: Call>(
+        &self,
+        by: impl AsyncFnOnce(C) -> Result<Result<C::Reply, Redirect>, PeerError>,
+    ) -> CallReply {
+        Ok((redirect::encode_reply(by(self.request()?).await?), Vec::new()))
     }
 
     async fn as_leader<C: LeaderCall>(&self, groups: &Groups, group_id: GroupId) -> CallReply {
-        assert_eq!(self.tag, C::TAG, "a call is answered as another one");
-        let reply = groups.answer_as_leader::<C>(group_id, self.request()?).await;
-        Ok((redirect::encode_reply(reply), Vec::new()))
+        self.or_redirect(async |ask: C| Ok(groups.answer_as_leader(group_id, ask).await)).await
     }
 
-    fn request<M: Message + Default>(&self) -> Result<M, PeerError> {
+    fn request<C: Call>(&self) -> Result<C, PeerError> {
+        assert_eq!(self.tag, C::TAG, "a call is answered as another one");
         decode(self.body.clone())
-    }
-
-    fn reply<C: Call>(&self, reply: &C::Reply, payload: Vec<Bytes>) -> CallReply {
-        assert_eq!(self.tag, C::TAG, "a call is answered as another one");
-        Ok((reply.encode_to_vec().into(), payload))
     }
 }
 
@@ -162,7 +182,7 @@ impl Handler for Server {
     }
 
     fn call(self: Rc<Self>, peer: Identity, frame: Frame) -> LocalBoxFuture<'static, CallReply> {
-        Box::pin(async move { dispatch(self.modules()?, peer, frame).await })
+        Box::pin(async move { dispatch(self.modules()?, peer.place(), frame).await })
     }
 
     fn stream(
@@ -227,86 +247,131 @@ pub(crate) async fn answer_siblings(modules: Rc<Modules>, mut calls: mpsc::Recei
 async fn answer_sibling(modules: &Modules, id: GroupId, body: &Bytes) -> CallReply {
     let (Modules { admin, hosts, groups, .. }, call) = (modules, Asked::by(body)?);
     match call.tag {
-        Tag::NodeReport if groups.is_known_pool() => {
+        ReportAskV1::TAG if groups.is_known_pool() => {
             call.answer(async |ask: ReportAskV1| admin.report(ask.cover())).await
         }
-        Tag::AttachmentAlive => call.answer(async |ask| groups.attachment_alive_here(ask)).await,
-        Tag::OpenPaths => call.answer(|OpenPathsV1 {}| hosts.open_paths_here(id)).await,
-        Tag::Load => call.answer(async |LoadAskV1 {}| load::of_shard(admin)).await,
-        Tag::AcceptLoss => call.try_answer(|ask| admin.answer_accept_loss(ask)).await,
+        AliveAskV1::TAG => call.answer(async |ask| groups.attachment_alive_here(ask)).await,
+        OpenPathsV1::TAG => call.answer(|OpenPathsV1 {}| hosts.open_paths_here(id)).await,
+        LoadAskV1::TAG => call.answer(async |LoadAskV1 {}| load::of_shard(admin)).await,
+        AcceptLossV1::TAG => call.try_answer(|ask| admin.answer_accept_loss(ask)).await,
         _ => Err(refused("this shard takes no part")),
     }
 }
 
-/// The reply to an offer that was accepted.
-fn granted(vote: ballast_raft_store::types::Vote) -> CallReply {
-    Ok((codec::encode_vote_reply(&VoteResponse::new(vote, None, true)).into(), Vec::new()))
+async fn answer_raft(modules: &Modules, peer: NodeShard, frame: &Frame, call: &Asked) -> CallReply {
+    let Modules { repair, groups, .. } = modules;
+    match RaftTag::try_from(i32::from(call.tag)).map_err(|_| PeerError::UnknownCall)? {
+        RaftTag::Offer => {
+            let (group, offer) = (groups.addressed_by(frame)?, decode(call.body.clone())?);
+            let vote = repair.accept_offer(group, peer, frame, offer).await?;
+            Ok((codec::encode_vote_reply(&VoteResponse::new(vote, None, true)).into(), Vec::new()))
+        }
+        tag => groups.answer_raft(tag, frame, &call.body).await,
+    }
 }
 
-async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallReply {
-    let Modules { admin, hosts, repair, groups, space, cluster, context, .. } = &*modules;
-    let (id, place, call) = (frame.group_id, peer.place(), Asked::by(&frame.body)?);
-    let group = || groups.addressed_by(&frame);
-    match call.tag {
-        Tag::NodeReport => call.try_answer(|ask| admin.answer_report(ask)).await,
-        Tag::Load => call.answer(|LoadAskV1 {}| load::of_node(admin)).await,
-        Tag::Level => call.answer(|ask| admin.answer_level(ask)).await,
-        Tag::Operate => call.with_payload(|ask| hosts.answer_operation(&frame, ask)).await,
-        Tag::OpenPaths => call.answer(|OpenPathsV1 {}| hosts.open_paths_on_node(id)).await,
-        Tag::Portal => call.answer(async |PortalAskV1 {}| hosts.nvme_portal()).await,
-        Tag::Offer => granted(repair.accept_offer(group()?, place, &frame, call.request()?).await?),
-        Tag::ResyncPage => {
-            call.with_payload(|ask| repair.answer_page(&frame, ask).map_ok(encode_page)).await
+/// Declares the protobuf calls and their dispatch. A row has the tag, the lane, the request, the
+/// reply, and the method of [`Asked`] that answers. The first line names what an answer may use.
+macro_rules! calls {
+    (
+        |$modules:pat_param, $peer:ident, $id:ident, $frame:ident|
+        $($tag:tt on $lane:ident: $request:ty => $reply:ty, $how:ident($($by:expr),*);)*
+    ) => {
+        $(impl Call for $request {
+            const TAG: u8 = $tag;
+            const LANE: Lane = Lane::$lane;
+            type Reply = $reply;
+        })*
+
+        async fn dispatch(modules: Rc<Modules>, $peer: NodeShard, $frame: Frame) -> CallReply {
+            let ($modules, $id, call) = (&*modules, $frame.group_id, Asked::by(&$frame.body)?);
+            #[deny(unreachable_patterns, reason = "two calls must not share a tag")]
+            match call.tag {
+                $($tag => call.$how::<$request>($($by),*).await,)*
+                _ => answer_raft(&modules, $peer, &$frame, &call).await,
+            }
         }
-        Tag::StatePart => call.try_answer(async |ask| repair.answer_part(ask)).await,
-        Tag::Pin => {
-            call.try_answer(async |ask| repair.lend_pin(&group()?, frame.from, ask).await).await
-        }
-        Tag::Stretch => {
-            call.try_answer(async |ask| repair.answer_stretch(&group()?, ask).await).await
-        }
-        Tag::Vote | Tag::PreVote | Tag::Transfer | Tag::Append => {
-            groups.answer_raft(call.tag, &frame, &call.body).await
-        }
-        Tag::Block => {
-            call.with_payload(async |ask| Ok(((), groups.answer_block(&frame, ask).await?))).await
-        }
-        Tag::HasLost => call.try_answer(|ask| groups.answer_has_lost(&frame, ask)).await,
-        Tag::Entry => call.with_payload(|ask| groups.answer_entry(&frame, ask)).await,
-        Tag::LogReport => call.try_answer(|ask| groups.answer_log_report(&frame, ask)).await,
-        Tag::AcceptLoss => call.try_answer(|ask| admin.answer_accept_loss(ask)).await,
-        Tag::Attach => {
-            call.answer(|ask| groups.attach_here(id, ask).map(AttachReplyV1::of_attach)).await
-        }
-        Tag::Detach => {
-            call.answer(|ask| groups.detach_here(id, ask).map(AttachReplyV1::of_detach)).await
-        }
-        Tag::AttachmentAlive => call.answer(|ask| groups.attachment_alive_on_node(ask)).await,
-        Tag::CommitLeases => call.as_leader::<CommitLeasesV1>(groups, id).await,
-        Tag::Content => call.as_leader::<ContentAskV1>(groups, id).await,
-        Tag::MoveLeader => {
-            call.answer(|ask| groups.answer_move_leader(id, ask).map(MovedV1::of)).await
-        }
-        Tag::TakeLead => {
-            call.answer(|TakeLeadV1 {}| groups.take_lead_here(id).map(MovedV1::of)).await
-        }
-        Tag::Retire => call.answer(|ask| groups.retire_here(id, ask)).await,
-        Tag::SnapshotBytes => {
-            call.try_answer(async |SnapshotBytesAskV1 {}| groups.snapshot_bytes_here(id)).await
-        }
-        Tag::ChangedBlocks => call.answer(|ask| groups.answer_changed_blocks(id, ask)).await,
-        Tag::JobRate => call.answer(async |JobRateAskV1 {}| hosts.job_rate()).await,
-        Tag::Restored => call.as_leader::<RestoredAskV1>(groups, id).await,
-        Tag::PrepareHold => call.as_leader::<PrepareHoldV1>(groups, id).await,
-        Tag::Hold => call.as_leader::<HoldV1>(groups, id).await,
-        Tag::EndHold => call.as_leader::<EndHoldV1>(groups, id).await,
-        Tag::RewriteCost => call.as_leader::<CostAskV1>(groups, id).await,
-        Tag::Forgotten => call.try_answer(async |ask| answer_forgotten(&group()?, ask).await).await,
-        Tag::LogEnd => call.try_answer(async |ask| answer_log_end(&group()?, ask).await).await,
-        Tag::Sleep => call.try_answer(async |ask| Ok(answer_sleep(&group()?, ask))).await,
-        Tag::Propose => call.try_answer(|ask| cluster.answer_proposal(ask)).await,
-        Tag::SpaceReport => {
-            call.answer(async |ask| space.table().note(place, ask, context.env.now())).await
-        }
-    }
+    };
+}
+
+// The tags are frozen. Those up to 5 are the `RaftTag`s.
+calls! {
+    |Modules { admin, hosts, repair, groups, space, cluster, context, .. }, peer, id, frame|
+
+    6 on Data: ResyncPageAskV1 => ResyncPageV1,
+        with_payload(|ask| repair.answer_page(&frame, ask).map_ok(encode_page));
+    7 on Data: BlockV1 => (),
+        with_payload(async |ask| Ok(((), groups.answer_block(&frame, ask).await?)));
+    8 on Data: OperateV1 => OperateReplyV1,
+        with_payload(|ask| hosts.answer_operation(&frame, ask));
+    9 on Control: AttachV1 => AttachReplyV1,
+        answer(|ask| groups.attach_here(id, ask).map(AttachReplyV1::of));
+    10 on Control: DetachV1 => (),
+        as_leader(groups, id);
+    11 on Control: AliveAskV1 => AliveV1,
+        answer(|ask| groups.attachment_alive_on_node(ask));
+    12 on Control: ClusterCallV1 => ClusterCallV1,
+        or_redirect(async |ask| {
+            Ok(cluster.member().ok_or(PeerError::ReplicaNotHere)?.propose_here(ask.bytes).await)
+        });
+    REPORT_TAG on Control: ReportAskV1 => NodeReportV1,
+        try_answer(|ask| admin.answer_report(ask));
+    14 on Control: MoveLeaderV1 => MovedV1,
+        answer(|ask| groups.answer_move_leader(id, ask).map(MovedV1::of));
+    15 on Control: SpaceReportV1 => (),
+        answer(async |ask| space.table().note(peer, ask, context.env.now()));
+    16 on Control: SleepV1 => bool,
+        try_answer(async |ask| Ok(groups.addressed_by(&frame)?.sleep_under(ask.term, ask.last)));
+    17 on Data: EntryV1 => EntryReplyV1,
+        with_payload(|ask| groups.answer_entry(&frame, ask));
+    18 on Control: TakeLeadV1 => MovedV1,
+        answer(|_| groups.take_lead_here(id).map(MovedV1::of));
+    19 on Control: CommitLeasesV1 => CommittedV1,
+        as_leader(groups, id);
+    20 on Control: ContentAskV1 => ContentReplyV1,
+        as_leader(groups, id);
+    21 on Control: ForgottenV1 => bool,
+        try_answer(async |ask| answer_forgotten(&groups.addressed_by(&frame)?, ask).await);
+    22 on Control: PinAskV1 => PinV1,
+        try_answer(async |ask| {
+            repair.lend_pin(&groups.addressed_by(&frame)?, frame.from, ask).await
+        });
+    23 on Control: LevelAskV1 => LevelReportV1,
+        answer(|ask| admin.answer_level(ask));
+    24 on Data: StretchAskV1 => StretchV1,
+        try_answer(async |ask| repair.answer_stretch(&groups.addressed_by(&frame)?, ask).await);
+    25 on Control: LogEndV1 => bool,
+        try_answer(async |ask| answer_log_end(&groups.addressed_by(&frame)?, ask).await);
+    26 on Control: RetireV1 => bool,
+        answer(|ask| groups.retire_here(id, ask));
+    27 on Control: SnapshotBytesAskV1 => SnapshotBytesV1,
+        try_answer(async |_| groups.snapshot_bytes_here(id));
+    28 on Control: OpenPathsV1 => bool,
+        answer(|_| hosts.open_paths_on_node(id));
+    29 on Control: PortalAskV1 => String,
+        answer(async |_| hosts.nvme_portal());
+    35 on Control: CostAskV1 => CostV1,
+        as_leader(groups, id);
+    36 on Data: HasLostV1 => bool,
+        try_answer(|ask| groups.answer_has_lost(&frame, ask));
+    37 on Data: PartAskV1 => Bytes,
+        try_answer(async |ask| repair.answer_part(ask));
+    38 on Control: LoadAskV1 => LoadV1,
+        answer(|_| load::of_node(admin));
+    39 on Data: ChangedAskV1 => ChangedV1,
+        answer(|ask| groups.answer_changed_blocks(id, ask));
+    40 on Control: RestoredAskV1 => RestoredV1,
+        as_leader(groups, id);
+    41 on Control: PrepareHoldV1 => HoldReplyV1,
+        as_leader(groups, id);
+    42 on Control: HoldV1 => HoldReplyV1,
+        as_leader(groups, id);
+    43 on Control: EndHoldV1 => HoldReplyV1,
+        as_leader(groups, id);
+    44 on Data: JobRateAskV1 => JobRateV1,
+        answer(async |_| hosts.job_rate());
+    45 on Control: LogReportAskV1 => LogAnswerV1,
+        try_answer(|_| groups.answer_log_report(&frame));
+    46 on Control: AcceptLossV1 => AcceptedLossV1,
+        try_answer(|ask| admin.answer_accept_loss(ask));
 }

@@ -22,9 +22,8 @@ use ballast_env::clock::timeout;
 use prost::Message;
 
 use super::Admin;
-use crate::peers::calls::{Call, Callee, Tag};
+use crate::peers::calls::Callee;
 use crate::peers::connection::PeerError;
-use crate::peers::links::Lane;
 use crate::shards::SharedLevels;
 
 /// How many times per `level_after` the leader checks whether the level can rise.
@@ -65,12 +64,6 @@ pub(crate) struct LevelAskV1 {
     /// The level to raise the pools to; 0 = only report.
     #[prost(uint32, tag = "1")]
     pools: u32,
-}
-
-impl Call for LevelAskV1 {
-    const TAG: Tag = Tag::Level;
-    const LANE: Lane = Lane::Control;
-    type Reply = LevelReportV1;
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -13,8 +13,7 @@ use prost::Message;
 use super::Admin;
 pub use crate::hosts::BUCKET_BOUNDS_US;
 use crate::hosts::Times;
-use crate::peers::calls::{Call, Callee, Tag};
-use crate::peers::links::Lane;
+use crate::peers::calls::Callee;
 
 /// Longest wait for another shard, and twice that for a node: an administrator waits for it.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
@@ -22,12 +21,6 @@ const ANSWER_MAX: Duration = Duration::from_millis(500);
 /// Asks a node for the counters of all its shards, or a shard of the same node for its own.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct LoadAskV1 {}
-
-impl Call for LoadAskV1 {
-    const TAG: Tag = Tag::Load;
-    const LANE: Lane = Lane::Control;
-    type Reply = LoadV1;
-}
 
 #[derive(Clone, PartialEq, Message)]
 pub struct LoadV1 {

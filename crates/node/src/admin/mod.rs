@@ -3,7 +3,7 @@
 
 mod accept_loss;
 mod backup_metrics;
-mod level;
+pub(crate) mod level;
 pub mod load;
 mod metrics;
 pub mod security;
@@ -244,7 +244,7 @@ impl Admin {
         report.pool_outgrown = geometry.is_outgrown_by(disk.bytes);
         report.write_micros = self.pool.symptoms().write_time.map(|time| time.as_micros() as u64);
         report.nbd_addresses = self.hosts.nbd_addresses().iter().map(ToString::to_string).collect();
-        report.nvme_address = self.hosts.nvme_portal().address;
+        report.nvme_address = self.hosts.nvme_portal();
         if cover == Cover::All && self.cluster.member().is_some() {
             let security = report.security.insert(self.config.security.report(report.wall_ms));
             security.exposure = Some(self.config.exposure.clone());

@@ -22,11 +22,11 @@ use super::Members;
 use super::machine::ClusterMachine;
 use crate::config::NodeConfig;
 use crate::context::{ShardContext, checkpoint_of};
-use crate::peers::calls::{Call, Callee, Tag};
+use crate::peers::calls::Callee;
 use crate::peers::leader_search::{Backoff, Candidates, LeaderSearch};
-use crate::peers::links::{Lane, Links};
+use crate::peers::links::Links;
 use crate::peers::raft_net::RaftNet;
-use crate::peers::redirect::{DONE, Redirect};
+use crate::peers::redirect::Redirect;
 use crate::peers::transfers::Transfers;
 
 /// Longest wait for a cluster command before its caller is told that there is no quorum.
@@ -53,27 +53,15 @@ impl ClusterFoundingV1 {
     }
 }
 
-/// A command for the cluster group, or its answer.
+/// A command for the cluster group, or its answer. A redirect takes the fields 1 and 2.
 #[derive(Clone, PartialEq, Message)]
 pub struct ClusterCallV1 {
-    /// 0 done, 1 not the leader, 2 stopped here.
-    #[prost(uint32, tag = "1")]
-    pub code: u32,
-    /// The node to ask next.
-    #[prost(uint64, tag = "2")]
-    pub hint: u64,
     /// The command, or the machine's answer.
     #[prost(bytes = "bytes", tag = "3")]
     pub bytes: Bytes,
     /// The log index at which it was applied.
     #[prost(uint64, tag = "4")]
     pub index: u64,
-}
-
-impl Call for ClusterCallV1 {
-    const TAG: Tag = Tag::Propose;
-    const LANE: Lane = Lane::Control;
-    type Reply = Self;
 }
 
 /// The replica id of the cluster group's member on a founding node. The replica ids of volumes
@@ -203,26 +191,30 @@ impl ClusterMember {
     }
 
     async fn propose_at(&self, target: NodeShard, bytes: Bytes) -> Result<ClusterCallV1, Redirect> {
-        let reply = if target == self.links.identity().place() {
-            self.propose_here(bytes).await
-        } else {
-            let call = ClusterCallV1 { bytes, ..ClusterCallV1::default() };
-            self.links.ask(Callee::shard(target), &call, ATTEMPT_MAX).await?
-        };
-        Redirect::check(reply.code, reply.hint).map(|()| reply)
+        if target == self.links.identity().place() {
+            return self.propose_here(bytes).await;
+        }
+        let call = ClusterCallV1 { bytes, index: 0 };
+        self.links.ask_as_leader(Callee::shard(target), &call, ATTEMPT_MAX).await
     }
 
     /// Proposes here, if this member leads.
-    pub async fn propose_here(&self, bytes: Bytes) -> ClusterCallV1 {
-        match self.group.propose(LogCommand::control(bytes), None).await {
-            Ok((id, ApplyReply::Control(bytes))) => {
-                ClusterCallV1 { code: DONE, hint: 0, bytes, index: id.index }
-            }
-            Ok((id, reply)) => unreachable!("control entry {id} was answered {reply}"),
-            Err(error) => {
-                let (code, hint) = Redirect::from(error).encode();
-                ClusterCallV1 { code, hint, ..ClusterCallV1::default() }
-            }
+    pub async fn propose_here(&self, bytes: Bytes) -> Result<ClusterCallV1, Redirect> {
+        match self.group.propose(LogCommand::control(bytes), None).await? {
+            (id, ApplyReply::Control(bytes)) => Ok(ClusterCallV1 { bytes, index: id.index }),
+            (id, reply) => unreachable!("control entry {id} was answered {reply}"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peers::calls::Call;
+
+    #[test]
+    fn a_proposal_has_its_frozen_bytes() {
+        let call = ClusterCallV1 { bytes: Bytes::from_static(&[9]), index: 5 };
+        assert_eq!(call.body(), [12, 26, 1, 9, 32, 5][..]);
     }
 }

@@ -26,7 +26,6 @@ pub use self::member::ProposeClusterError;
 pub(crate) use self::member::{ClusterCallV1, ClusterFoundingV1, ClusterMember, cluster_replica};
 pub use self::members::Members;
 use crate::config::NodeConfig;
-use crate::peers::connection::PeerError;
 
 /// One shard's handle on the cluster group.
 pub enum ClusterGroup {
@@ -124,14 +123,6 @@ impl ClusterGroup {
         let nothing = VolumeCommand::Delete { volume: VolumeId::from_bytes([0; 16]) };
         self.propose(&nothing.into()).await?;
         Ok(())
-    }
-
-    /// Proposes a peer's command, if the member here leads.
-    pub(crate) async fn answer_proposal(
-        &self,
-        call: ClusterCallV1,
-    ) -> Result<ClusterCallV1, PeerError> {
-        Ok(self.member().ok_or(PeerError::ReplicaNotHere)?.propose_here(call.bytes).await)
     }
 
     /// Gets `command` applied by the group, whichever node leads, and waits until it is known here

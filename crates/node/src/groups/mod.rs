@@ -11,17 +11,17 @@
 //! | `snapshots` | snapshots, rollbacks, flattens and keys |
 //! | `damage`, `doubt` | what members ask each other after a disk has lost something |
 
-mod attachments;
-mod damage;
-mod doubt;
+pub(crate) mod attachments;
+pub(crate) mod damage;
+pub(crate) mod doubt;
 mod events;
-mod leadership;
+pub(crate) mod leadership;
 mod lifecycle;
-mod membership;
+pub(crate) mod membership;
 mod raft_server;
 mod report;
 mod round_robin;
-mod snapshots;
+pub(crate) mod snapshots;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,16 +43,13 @@ use tokio::sync::{Notify, watch};
 
 use self::attachments::Attachments;
 pub use self::attachments::content::ContentReply;
-pub(crate) use self::attachments::content::{ContentAskV1, RestoredAskV1};
-pub(crate) use self::attachments::leases::{COPY_LAG_MAX, CommitLeasesV1};
-pub(crate) use self::attachments::{AttachOutcome, AttachReplyV1, AttachV1, AttachmentV1};
+pub(crate) use self::attachments::leases::COPY_LAG_MAX;
+pub(crate) use self::attachments::{AttachOutcome, AttachV1};
 use self::damage::fetch::Unserved;
 pub(crate) use self::damage::fetch::{NoCopy, Told};
-pub(crate) use self::damage::forgotten::{answer_forgotten, answer_log_end};
 pub(crate) use self::doubt::{AcceptLossV1, AcceptedLossV1};
 pub(crate) use self::leadership::calls::LeaderCall;
 pub use self::leadership::calls::LeaseError;
-pub(crate) use self::leadership::quiesce::answer_sleep;
 pub use self::leadership::{MoveLeaderV1, Moved};
 pub(crate) use self::leadership::{MovedV1, TakeLeadV1, hand_over};
 use self::lifecycle::registration::Registration;
@@ -62,11 +59,8 @@ pub(crate) use self::report::ReportAskV1;
 pub(crate) use self::round_robin::RoundRobin;
 pub(crate) use self::snapshots::flattening::{DeepClones, DeletedBases};
 use self::snapshots::holds::Reservations;
-pub(crate) use self::snapshots::holds::{EndHoldV1, HoldV1, PrepareHoldV1};
 pub use self::snapshots::holds::{Held, Leader};
 pub use self::snapshots::queries::ChangedAskV1;
-pub(crate) use self::snapshots::queries::SnapshotBytesAskV1;
-pub(crate) use self::snapshots::rewrite_cost::CostAskV1;
 pub use self::snapshots::rewrite_cost::{check_room_beside, running_beside};
 pub(crate) use self::snapshots::{Rewrites, Snapshots};
 use crate::cluster_group::ClusterGroup;

@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 
 use super::Groups;
 use crate::limits::STREAM_UNANSWERED_FRAMES_MAX;
-use crate::peers::calls::{CallReply, Tag, refused};
+use crate::peers::calls::{CallReply, RaftTag, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::raft_codec::{self as codec, Remark};
 use crate::peers::wire::Frame;
@@ -72,10 +72,10 @@ impl Groups {
     }
 
     /// Answers a vote, a leadership transfer or a heartbeat.
-    pub(crate) async fn answer_raft(&self, tag: Tag, frame: &Frame, body: &[u8]) -> CallReply {
+    pub(crate) async fn answer_raft(&self, tag: RaftTag, frame: &Frame, body: &[u8]) -> CallReply {
         let group = self.addressed_soon(frame).await?;
         let answer = match tag {
-            Tag::Vote | Tag::PreVote => {
+            RaftTag::Vote | RaftTag::PreVote => {
                 let (mut request, is_transfer, log) = codec::decode_vote(body).map_err(refused)?;
                 if group.is_of_other_fork(&request, &log) {
                     return Err(refused("the candidate's log has forked from this replica's"));
@@ -83,18 +83,18 @@ impl Groups {
                 if is_transfer {
                     request.leadership_transfer_from = group.handover_vote(&request.vote);
                 }
-                let disturbs = tag == Tag::PreVote && group.backs_candidate();
+                let disturbs = tag == RaftTag::PreVote && group.backs_candidate();
                 if disturbs || !group.may_vote(&request, is_transfer) {
                     return Err(refused("this replica does not vote for that now"));
                 }
                 let reply = match tag {
-                    Tag::Vote => group.vote(request).await,
+                    RaftTag::Vote => group.vote(request).await,
                     _ => group.raft().pre_vote(request).await,
                 };
                 group.wake();
                 codec::encode_vote_reply(&reply.map_err(refused)?).into()
             }
-            Tag::Transfer => {
+            RaftTag::Transfer => {
                 let request = codec::decode_transfer(body).map_err(refused)?;
                 let is_next = request.to_node_id() == &group.replica().id().0;
                 // openraft would campaign even with elections disabled, although this replica may

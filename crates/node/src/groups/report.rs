@@ -23,8 +23,7 @@ use prost::Message;
 
 use super::Groups;
 use super::snapshots::{bases, keys};
-use crate::peers::calls::{Call, Callee, Tag};
-use crate::peers::links::Lane;
+use crate::peers::calls::Callee;
 
 /// Above this many groups, counting their leaders takes longer than the rest of a short report.
 const MANY_GROUPS: usize = 256;
@@ -277,12 +276,6 @@ pub(crate) struct ReportAskV1 {
     /// Another shard of the receiver's node, which is to be asked in its place.
     #[prost(uint32, optional, tag = "2")]
     pub(crate) shard: Option<u32>,
-}
-
-impl Call for ReportAskV1 {
-    const TAG: Tag = Tag::NodeReport;
-    const LANE: Lane = Lane::Control;
-    type Reply = NodeReportV1;
 }
 
 impl From<Cover> for ReportAskV1 {

@@ -10,8 +10,7 @@ use futures_util::future::join_all;
 use prost::Message;
 
 use super::Hosts;
-use crate::peers::calls::{Call, Callee, Tag};
-use crate::peers::links::Lane;
+use crate::peers::calls::Callee;
 
 /// Longest wait for a shard. The others must be asked again before they take the backup for ended.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
@@ -25,12 +24,6 @@ pub(crate) struct JobRateV1 {
     /// Bytes a second; none for any rate.
     #[prost(uint64, optional, tag = "1")]
     rate: Option<u64>,
-}
-
-impl Call for JobRateAskV1 {
-    const TAG: Tag = Tag::JobRate;
-    const LANE: Lane = Lane::Data;
-    type Reply = JobRateV1;
 }
 
 impl Hosts {

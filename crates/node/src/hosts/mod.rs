@@ -10,7 +10,7 @@ pub(crate) mod job_rate;
 mod meters;
 mod nbd;
 mod nvme;
-mod operate;
+pub(crate) mod operate;
 mod repeats;
 mod socket;
 mod throttle;

@@ -17,9 +17,7 @@ use ballast_volume::operation::{ExecuteError, Operation, OperationReply};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::peers::calls::{Call, Tag};
 use crate::peers::connection::PeerError;
-use crate::peers::links::Lane;
 use crate::peers::redirect::{decode_hint, encode_hint};
 
 const READ: u32 = 1;
@@ -85,12 +83,6 @@ pub struct OperateV1 {
     /// A job asks, and no host: its time says nothing of how hosts fare.
     #[prost(bool, tag = "12")]
     pub is_for_job: bool,
-}
-
-impl Call for OperateV1 {
-    const TAG: Tag = Tag::Operate;
-    const LANE: Lane = Lane::Data;
-    type Reply = OperateReplyV1;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

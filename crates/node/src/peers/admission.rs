@@ -18,7 +18,7 @@ use ballast_cluster::nodes::{self, NodeError};
 use ballast_cluster::{ClusterState, Past, Pool, PoolState};
 use ballast_env::Env;
 
-use super::calls::Tag;
+use super::calls::{REPORT_TAG, tagged};
 use super::identity::{Identity, Refusal};
 use super::links::{Lane, Links, SILENCE_MAX};
 use super::wire::{Frame, Kind};
@@ -168,7 +168,7 @@ fn prove_copy(admission: &Rc<Admission>, later: Identity, earlier: u64) {
     };
     let (weak, env) = (Rc::downgrade(admission), admission.env.clone());
     admission.env.spawn(async move {
-        let ask = Frame::plain(Kind::Call, 0, Tag::NodeReport.message(&()));
+        let ask = Frame::plain(Kind::Call, 0, tagged(REPORT_TAG, &[]));
         if connection.call(&env, ask, SILENCE_MAX).await.is_ok()
             && let Some(admission) = weak.upgrade()
         {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use ballast_raft_store::types::{LogId, term_of};
 use prost::Message;
 
-use super::calls::{Call, Callee, FlagV1, Tag};
-use super::links::{Lane, Links};
+use super::calls::Callee;
+use super::links::Links;
 
 /// Longest wait for the member's reply, which follows a disk write.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -25,12 +25,6 @@ pub struct ForgottenV1 {
     pub entry_index: u64,
 }
 
-impl Call for ForgottenV1 {
-    const TAG: Tag = Tag::Forgotten;
-    const LANE: Lane = Lane::Control;
-    type Reply = FlagV1;
-}
-
 /// Tells a suspect the last entry of the leader of `term`.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct LogEndV1 {
@@ -40,12 +34,6 @@ pub(crate) struct LogEndV1 {
     pub(crate) entry_term: u64,
     #[prost(uint64, tag = "3")]
     pub(crate) entry_index: u64,
-}
-
-impl Call for LogEndV1 {
-    const TAG: Tag = Tag::LogEnd;
-    const LANE: Lane = Lane::Control;
-    type Reply = FlagV1;
 }
 
 /// Tells a member that the leader of `term` saw it acknowledge `entry`.

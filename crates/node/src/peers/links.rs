@@ -287,7 +287,7 @@ impl Links {
         call: &C,
         limit: Duration,
     ) -> Option<C::Reply> {
-        let answer = self.channels.call(shard, group_id, C::TAG.message(call));
+        let answer = self.channels.call(shard, group_id, call.body());
         decode(timeout(&self.env, limit, answer).await??).ok()
     }
 

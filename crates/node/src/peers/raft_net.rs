@@ -26,9 +26,10 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
+use prost::Message;
 
 use super::append_stream::{OpenStream, waits_for};
-use super::calls::{Callee, Tag};
+use super::calls::{Callee, RaftTag};
 use super::connection::PeerError;
 use super::links::{Lane, Links};
 use super::raft_codec::Remark;
@@ -165,7 +166,7 @@ impl RaftClient {
             return Err(unreachable(&PeerError::BehindRetention));
         }
         let asked = self.asked_by(request);
-        let body = Tag::Append.body(&codec::encode_append(request, &TermHistory::default()).0);
+        let body = RaftTag::Append.body(&codec::encode_append(request, &TermHistory::default()).0);
         self.note_answer(
             asked,
             &self.call(Lane::Control, body, interval * HEARTBEAT_INTERVALS_MAX).await?,
@@ -261,7 +262,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         option: RPCOption,
     ) -> Rpc<AppendResult<TypeConfig>> {
         let (body, payload) = codec::encode_append(&request, &self.term_history());
-        let frame = self.frame(Kind::Call, 0, Tag::Append.body(&body));
+        let frame = self.frame(Kind::Call, 0, RaftTag::Append.body(&body));
         let frame = Frame { payload, ..frame };
         let asked = self.asked_by(&request);
         let reply = self.links.call(self.place, self.lane, frame, option.hard_ttl()).await;
@@ -300,7 +301,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        let body = Tag::Vote.body(&codec::encode_vote(&request, &self.term_history()));
+        let body = RaftTag::Vote.body(&codec::encode_vote(&request, &self.term_history()));
         let reply = self.call(Lane::Control, body, VOTE_MAX).await?;
         codec::decode_vote_reply(&reply).map_err(undecodable)
     }
@@ -310,7 +311,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        let body = Tag::PreVote.body(&codec::encode_vote(&request, &self.term_history()));
+        let body = RaftTag::PreVote.body(&codec::encode_vote(&request, &self.term_history()));
         let reply = self.call(Lane::Control, body, VOTE_MAX).await?;
         codec::decode_vote_reply(&reply).map_err(undecodable)
     }
@@ -348,7 +349,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         self.acks.note_offered(self.to, vote.leader_id.term, snapshot.meta.last_log_id);
         tracing::info!(family = %self.replica.group_id(), to = %self.to, index = ?snapshot.meta.last_log_id,
             "follower is behind the log: offering a resync");
-        let frame = self.frame(Kind::Call, 0, Tag::Offer.message(&offer));
+        let frame = self.frame(Kind::Call, 0, RaftTag::Offer.body(&offer.encode_to_vec()));
         let reply = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
@@ -370,7 +371,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
-        let body = Tag::Transfer.body(&codec::encode_transfer(&request));
+        let body = RaftTag::Transfer.body(&codec::encode_transfer(&request));
         self.call(Lane::Control, body, VOTE_MAX).await?;
         Ok(Ok(()))
     }

@@ -15,9 +15,9 @@ use ballast_raft_store::replica::{HiddenV1, Pin, SnapshotV1};
 use bytes::Bytes;
 use prost::Message;
 
-use super::calls::{Call, Callee, Tag, refused};
+use super::calls::{Callee, refused};
 use super::connection::PeerError;
-use super::links::{Lane, Links};
+use super::links::Links;
 use super::stalls::{Stall, Stalls};
 use crate::limits::STATE_PART_BYTES;
 
@@ -79,11 +79,11 @@ impl Transfers {
         self.pins.borrow().get(&transfer).cloned()
     }
 
-    pub(crate) fn answer_part(&self, env: &Env, ask: PartAskV1) -> Result<PartV1, PeerError> {
+    pub(crate) fn answer_part(&self, env: &Env, ask: PartAskV1) -> Result<Bytes, PeerError> {
         let states = self.states.borrow();
         let state = states.get(&ask.transfer).ok_or_else(|| refused("the offer is over"))?;
         let start = ask.offset.min(state.len() as u64) as usize;
-        Ok(PartV1 { bytes: state.slice(start..state.len().min(start + part_bytes(env))) })
+        Ok(state.slice(start..state.len().min(start + part_bytes(env))))
     }
 
     /// Drops pins that fill the pool, because host writes take priority over a resync. The peer
@@ -163,18 +163,6 @@ pub(crate) struct PartAskV1 {
     offset: u64,
 }
 
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct PartV1 {
-    #[prost(bytes = "bytes", tag = "1")]
-    bytes: Bytes,
-}
-
-impl Call for PartAskV1 {
-    const TAG: Tag = Tag::StatePart;
-    const LANE: Lane = Lane::Data;
-    type Reply = PartV1;
-}
-
 /// The most bytes of a state that one frame takes.
 pub(super) fn part_bytes(env: &Env) -> usize {
     env.knob(Knob::StatePartBytes, STATE_PART_BYTES)
@@ -193,7 +181,7 @@ pub(crate) async fn state_of(
     let mut state = Vec::with_capacity(parts.bytes as usize);
     while (state.len() as u64) < parts.bytes {
         let ask = PartAskV1 { transfer: offer.transfer, offset: state.len() as u64 };
-        match links.ask(sender, &ask, PART_MAX).await?.bytes {
+        match links.ask(sender, &ask, PART_MAX).await? {
             part if part.is_empty() => break,
             part => state.extend_from_slice(&part),
         }

@@ -22,9 +22,8 @@ use super::messages::ChangeV1;
 use super::{Finding, Repair, scrub};
 use crate::groups::catch_up;
 use crate::limits::{SCRUB_FINDINGS_MAX, VOLUME_BLOCKS_MAX};
-use crate::peers::calls::{Call, Callee, Tag, refused};
+use crate::peers::calls::{Callee, refused};
 use crate::peers::connection::PeerError;
-use crate::peers::links::Lane;
 
 /// Longest wait for a reply: the peer may have to catch up with the caller, read a MiB from a busy
 /// disk, and repair it.
@@ -60,12 +59,6 @@ impl StretchAskV1 {
     pub(crate) fn of(blocks: Range<u64>) -> Self {
         Self { from: blocks.start, end: blocks.end, ..Self::default() }
     }
-}
-
-impl Call for StretchAskV1 {
-    const TAG: Tag = Tag::Stretch;
-    const LANE: Lane = Lane::Data;
-    type Reply = StretchV1;
 }
 
 /// A replica's block versions in a range, and the result of reading them.

@@ -8,9 +8,7 @@ use ballast_raft_store::replica::{
 use bytes::Bytes;
 use prost::Message;
 
-use crate::peers::calls::{Call, Tag};
 use crate::peers::connection::PeerError;
-use crate::peers::links::Lane;
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct ResyncPageAskV1 {
@@ -35,12 +33,6 @@ pub struct ResyncPageAskV1 {
     /// How many more bytes the asker can stage. Without them it gets no further round of a move.
     #[prost(uint64, tag = "7")]
     pub room: u64,
-}
-
-impl Call for ResyncPageAskV1 {
-    const TAG: Tag = Tag::ResyncPage;
-    const LANE: Lane = Lane::Data;
-    type Reply = ResyncPageV1;
 }
 
 impl ResyncPageAskV1 {

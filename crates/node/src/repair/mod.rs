@@ -3,12 +3,12 @@
 //!
 //! Owns the running transfers and the scrub findings. Never changes the members of a group.
 
-mod compare;
-mod messages;
+pub(crate) mod compare;
+pub(crate) mod messages;
 mod pages;
 mod progress;
 mod reach;
-mod refill;
+pub(crate) mod refill;
 mod replicas;
 mod resync;
 mod rounds;
@@ -28,7 +28,6 @@ use ballast_raft_store::pool::Pool;
 use ballast_raft_store::replica::{DamagedBlock, Replica};
 
 pub use self::compare::{Difference, Side};
-pub(crate) use self::messages::encode_page;
 use self::progress::Rebuilds;
 use self::refill::LentPins;
 use self::resync::{Awaited, Incoming};

@@ -10,6 +10,7 @@ use ballast_env::knobs::Knob;
 use ballast_raft_store::replica::{
     DamagedBlock, DiffChange, DiffPage, Pin, ReadError, Replica, ResyncError,
 };
+use bytes::Bytes;
 
 use super::messages::ResyncPageAskV1;
 use super::progress::Given;
@@ -20,7 +21,7 @@ use crate::limits::RESYNC_PAGE_BYTES_MAX;
 use crate::pace::Copying;
 use crate::peers::calls::refused;
 use crate::peers::connection::PeerError;
-use crate::peers::transfers::{PartAskV1, PartV1};
+use crate::peers::transfers::PartAskV1;
 use crate::peers::wire::Frame;
 
 /// Most attempts to repair the blocks of one page. Damage may recur, or a block may have been
@@ -57,7 +58,7 @@ impl Repair {
         Ok(page)
     }
 
-    pub(crate) fn answer_part(&self, ask: PartAskV1) -> Result<PartV1, PeerError> {
+    pub(crate) fn answer_part(&self, ask: PartAskV1) -> Result<Bytes, PeerError> {
         self.transfers.answer_part(&self.env, ask)
     }
 

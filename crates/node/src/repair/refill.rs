@@ -26,9 +26,8 @@ use super::messages::{ResyncPageAskV1, decode_snapshots};
 use super::resync::Source;
 use crate::groups::catch_up;
 use crate::limits::{PIN_WAIT_MS_MAX, VOLUME_BLOCKS_MAX};
-use crate::peers::calls::{Call, Callee, Tag, refused};
+use crate::peers::calls::{Callee, refused};
 use crate::peers::connection::PeerError;
-use crate::peers::links::Lane;
 
 /// Longest wait for a pin: the peer may first have to catch up with the caller.
 const PIN_MAX: Duration = Duration::from_millis(2 * PIN_WAIT_MS_MAX);
@@ -56,12 +55,6 @@ pub struct PinAskV1 {
     /// The log index that the lender must have applied.
     #[prost(uint64, tag = "1")]
     pub index: u64,
-}
-
-impl Call for PinAskV1 {
-    const TAG: Tag = Tag::Pin;
-    const LANE: Lane = Lane::Control;
-    type Reply = PinV1;
 }
 
 #[derive(Clone, PartialEq, Message)]

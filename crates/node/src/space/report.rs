@@ -6,8 +6,6 @@ use ballast_raft_store::pool::SpaceReport;
 use prost::Message;
 
 use crate::limits::SPACE_SPREAD_MS_MAX;
-use crate::peers::calls::{Call, Tag};
-use crate::peers::links::Lane;
 
 /// How often a pool that is written to sends its space report.
 pub const TELL_INTERVAL: Duration = Duration::from_millis(200);
@@ -35,12 +33,6 @@ pub struct SpaceReportV1 {
     /// How long the credit must last, if that is under [`SPACE_SPREAD_MS_MAX`].
     #[prost(uint64, optional, tag = "5")]
     pub spread_ms: Option<u64>,
-}
-
-impl Call for SpaceReportV1 {
-    const TAG: Tag = Tag::SpaceReport;
-    const LANE: Lane = Lane::Control;
-    type Reply = ();
 }
 
 impl SpaceReportV1 {

@@ -19,8 +19,6 @@ use prost::Message;
 
 use crate::groups::Groups;
 use crate::groups::leadership::calls::{LeaderCall, LeaseError};
-use crate::peers::calls::{Call, Tag};
-use crate::peers::links::Lane;
 use crate::peers::redirect::Redirect;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,12 +40,6 @@ pub(crate) struct ContentAskV1 {
     /// The author's lease; 0 = the author is an administrator.
     #[prost(uint64, tag = "3")]
     epoch: u64,
-}
-
-impl Call for ContentAskV1 {
-    const TAG: Tag = Tag::Content;
-    const LANE: Lane = Lane::Control;
-    type Reply = ContentReplyV1;
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -174,12 +166,6 @@ pub struct RestoredV1 {
     /// Changes with each recovery of the volume's group.
     #[prost(uint64, tag = "5")]
     pub recoveries: u64,
-}
-
-impl Call for RestoredAskV1 {
-    const TAG: Tag = Tag::Restored;
-    const LANE: Lane = Lane::Control;
-    type Reply = RestoredV1;
 }
 
 impl LeaderCall for RestoredAskV1 {

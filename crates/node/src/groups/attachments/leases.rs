@@ -21,9 +21,7 @@ use ballast_volume::volume_group::VolumeGroup;
 use prost::Message;
 
 use crate::groups::Groups;
-use crate::groups::leadership::calls::{LeaderCall, LeaseError};
-use crate::peers::calls::{Call, Tag};
-use crate::peers::links::Lane;
+use crate::groups::leadership::calls::{ATTEMPT_MAX, LeaderCall, LeaseError};
 use crate::peers::redirect::Redirect;
 
 /// How much later than another node this one may know what the cluster group has decided.
@@ -51,12 +49,6 @@ impl CommitLeasesV1 {
     pub(in crate::groups) fn knowing(cluster_revision: u64) -> Self {
         Self { cluster_revision, ..Self::default() }
     }
-}
-
-impl Call for CommitLeasesV1 {
-    const TAG: Tag = Tag::CommitLeases;
-    const LANE: Lane = Lane::Control;
-    type Reply = CommittedV1;
 }
 
 /// The volume's log has the leases and the size that were asked for.
@@ -110,7 +102,7 @@ impl Groups {
     /// Best effort. On the wire it is the same call, which names only that state's revision.
     pub(in crate::groups) async fn probe_leader(&self, leader: NodeShard, group_id: GroupId) {
         let ask = CommitLeasesV1::knowing(self.cluster.state().revision());
-        let _ = self.ask_at(leader, group_id, &ask).await;
+        let _ = self.ask_at(leader, group_id, &ask, ATTEMPT_MAX).await;
     }
 
     /// Has the volume's leader catch up with this node's copy of the cluster's state, or hand over,

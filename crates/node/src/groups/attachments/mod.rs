@@ -5,8 +5,8 @@
 //! replaces another attachment only if that one's serving node is gone or no longer holds it. Every
 //! replica refuses late writes of the old attachment at apply.
 
-pub(super) mod content;
-pub(super) mod leases;
+pub(crate) mod content;
+pub(crate) mod leases;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -14,14 +14,14 @@ use std::time::Duration;
 
 use ballast_block::{AttachmentId, Epoch, Generation, GroupId, NodeId};
 use ballast_cluster::{nodes, pools, stops};
-use ballast_volume::state::command::{self, Refusal, VolumeCommand, Writer};
+use ballast_volume::state::command::{self, DetachV1, Refusal, VolumeCommand, Writer};
 use ballast_volume::volume_group::VolumeGroup;
 use prost::Message;
 
 use super::Groups;
+use super::leadership::calls::LeaderCall;
 use super::leadership::hand_over;
-use crate::peers::calls::{Call, Callee, Tag};
-use crate::peers::links::Lane;
+use crate::peers::calls::Callee;
 use crate::peers::redirect::{DONE, Redirect};
 
 /// How long the leader waits for a node to confirm that its attachment is alive. Timing out is
@@ -106,18 +106,6 @@ impl Groups {
         }
         let Some(way) = self.way_to(writer.node, group_id) else { return AliveV1::default() };
         self.links.ask(Callee::shard(way), &ask, ALIVE_MAX).await.unwrap_or_default()
-    }
-
-    /// Ends an attachment, if this node leads.
-    pub(crate) async fn detach_here(
-        &self,
-        group_id: GroupId,
-        ask: AttachmentV1,
-    ) -> Result<(), Redirect> {
-        let member = self.volume_group(group_id).ok_or(Redirect::Unavailable)?;
-        let AttachmentV1 { attachment, generation } = ask;
-        member.control(VolumeCommand::Detach(command::DetachV1 { attachment, generation })).await?;
-        Ok(())
     }
 }
 
@@ -205,6 +193,7 @@ pub(crate) enum AttachOutcome {
     Leased,
 }
 
+/// Asks a volume's leader to make an attachment a writer.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct AttachV1 {
     /// The attachment's id: random, and the same in every retry.
@@ -228,25 +217,11 @@ pub struct AttachV1 {
     pub spares_living: bool,
 }
 
-impl Call for AttachV1 {
-    const TAG: Tag = Tag::Attach;
-    const LANE: Lane = Lane::Control;
-    type Reply = AttachReplyV1;
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-pub struct AttachmentV1 {
-    #[prost(uint64, tag = "1")]
-    pub attachment: u64,
-    /// 0 where the generation does not matter.
-    #[prost(uint64, tag = "2")]
-    pub generation: u64,
-}
-
-impl Call for AttachmentV1 {
-    const TAG: Tag = Tag::Detach;
-    const LANE: Lane = Lane::Control;
-    type Reply = AttachReplyV1;
+impl LeaderCall for DetachV1 {
+    async fn answer(self, _: &Groups, member: &VolumeGroup) -> Result<(), Redirect> {
+        member.control(VolumeCommand::Detach(self)).await?;
+        Ok(())
+    }
 }
 
 /// Asks whether an attachment is alive on the node that serves it.
@@ -271,13 +246,6 @@ pub(crate) struct AliveV1 {
     pub client: Option<String>,
 }
 
-impl Call for AliveAskV1 {
-    const TAG: Tag = Tag::AttachmentAlive;
-    const LANE: Lane = Lane::Control;
-    type Reply = AliveV1;
-}
-
-/// The answer to attach and detach.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct AttachReplyV1 {
     /// 0 attached, 1 not the leader, 2 stopped here, 3 held by another, 4 no such lease is in
@@ -295,7 +263,7 @@ pub struct AttachReplyV1 {
 }
 
 impl AttachReplyV1 {
-    pub(crate) fn of_attach(outcome: Result<AttachOutcome, Redirect>) -> Self {
+    pub(crate) fn of(outcome: Result<AttachOutcome, Redirect>) -> Self {
         let (code, node) = match outcome {
             Ok(AttachOutcome::Attached { node, generation, size }) => {
                 return Self { code: DONE, node: node.0.into(), generation: generation.0, size };
@@ -305,11 +273,6 @@ impl AttachReplyV1 {
             Ok(AttachOutcome::Leased) => (LEASED, 0),
             Err(redirect) => redirect.encode(),
         };
-        Self { code, node, ..Self::default() }
-    }
-
-    pub(crate) fn of_detach(outcome: Result<(), Redirect>) -> Self {
-        let (code, node) = outcome.err().map_or((DONE, 0), Redirect::encode);
         Self { code, node, ..Self::default() }
     }
 
@@ -325,10 +288,6 @@ impl AttachReplyV1 {
             }
         })
     }
-
-    pub(crate) fn detached(self) -> Result<(), Redirect> {
-        Redirect::check(self.code, self.node)
-    }
 }
 
 #[cfg(test)]
@@ -336,6 +295,12 @@ mod tests {
     use ballast_raft_store::types::Member;
 
     use super::*;
+    use crate::peers::calls::Call;
+
+    #[test]
+    fn a_detach_has_its_frozen_bytes() {
+        assert_eq!(DetachV1 { attachment: 5, generation: 7 }.body(), [10, 8, 5, 16, 7][..]);
+    }
 
     #[test]
     fn each_outcome_has_its_frozen_bytes() {
@@ -348,7 +313,7 @@ mod tests {
             (Ok(AttachOutcome::NotLeased), &[8, 4]),
             (Ok(AttachOutcome::Leased), &[8, 5]),
         ] {
-            assert_eq!(AttachReplyV1::of_attach(outcome).encode_to_vec(), bytes);
+            assert_eq!(AttachReplyV1::of(outcome).encode_to_vec(), bytes);
             assert_eq!(AttachReplyV1::decode(bytes).unwrap().attached(), outcome);
         }
     }

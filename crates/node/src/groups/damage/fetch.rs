@@ -20,9 +20,8 @@ use tokio::sync::Notify;
 
 use crate::groups::{Groups, catch_up};
 use crate::limits::{SCRUB_FINDINGS_MAX, VOLUME_BLOCKS_MAX};
-use crate::peers::calls::{Call, Callee, FlagV1, Tag, refused};
+use crate::peers::calls::{Callee, refused};
 use crate::peers::connection::PeerError;
-use crate::peers::links::Lane;
 use crate::peers::wire::Frame;
 
 /// Longest wait for a peer's copy of a damaged block.
@@ -31,6 +30,7 @@ pub(super) const FETCH_MAX: Duration = Duration::from_secs(5);
 /// Longest wait for a damaged copy of an entry. A disk may try a bad sector for seconds, twice.
 const DAMAGED_COPY_MAX: Duration = Duration::from_secs(20);
 
+/// Asks for the bytes of one block, for a repair.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct BlockV1 {
     /// Always [`ONLY_BRANCH`].
@@ -45,12 +45,7 @@ pub struct BlockV1 {
     pub crc: u32,
 }
 
-impl Call for BlockV1 {
-    const TAG: Tag = Tag::Block;
-    const LANE: Lane = Lane::Data;
-    type Reply = ();
-}
-
+/// Asks for the payload of one log entry, for a repair.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct EntryV1 {
     #[prost(uint64, tag = "1")]
@@ -60,12 +55,6 @@ pub struct EntryV1 {
     /// Asks for the member's copy even though it is damaged.
     #[prost(bool, tag = "3")]
     pub takes_damaged: bool,
-}
-
-impl Call for EntryV1 {
-    const TAG: Tag = Tag::Entry;
-    const LANE: Lane = Lane::Data;
-    type Reply = EntryReplyV1;
 }
 
 /// The reply of a member that can't supply an entry's payload.
@@ -274,7 +263,7 @@ impl Groups {
         };
         for (node, to) in others {
             let reply = self.links.ask(Callee::replica(node, group_id, to), &ask, FETCH_MAX).await;
-            if !reply.is_ok_and(|lost| lost.flag) {
+            if !reply.unwrap_or(false) {
                 return false;
             }
         }
@@ -286,7 +275,7 @@ impl Groups {
         &self,
         frame: &Frame,
         ask: HasLostV1,
-    ) -> Result<FlagV1, PeerError> {
+    ) -> Result<bool, PeerError> {
         let group = self.holder_addressed_by(frame)?;
         let replica = group.replica().clone();
         let snapshot = ask.snapshot.map(|id| id.try_into().map(SnapshotId::from_bytes)).transpose();
@@ -298,12 +287,11 @@ impl Groups {
         // A replacement can't be filled from maps that have all lost something, and a diverged
         // replica gives its map to nobody.
         if !votes && replica.applied_sequence() == Sequence(0) || replica.has_diverged() {
-            return Ok(FlagV1 { flag: true });
+            return Ok(true);
         }
         // While this replica is behind, the log may still bring the block.
-        let flag = catch_up(&group, Sequence(ask.sequence)).await
-            && LostBlock { replica, snapshot, block: ask.block }.is_lost().await;
-        Ok(FlagV1 { flag })
+        Ok(catch_up(&group, Sequence(ask.sequence)).await
+            && LostBlock { replica, snapshot, block: ask.block }.is_lost().await)
     }
 }
 
@@ -332,12 +320,6 @@ pub(crate) struct HasLostV1 {
     /// with one.
     #[prost(uint64, tag = "3")]
     sequence: u64,
-}
-
-impl Call for HasLostV1 {
-    const TAG: Tag = Tag::HasLost;
-    const LANE: Lane = Lane::Data;
-    type Reply = FlagV1;
 }
 
 /// The other replicas that are not abandoned; `None` if they can't be asked. This node's log and

@@ -16,7 +16,7 @@ use ballast_volume::raft::Group;
 use futures_util::future::join_all;
 
 use crate::groups::Groups;
-use crate::peers::calls::{Call, Callee, FlagV1, decode, refused};
+use crate::peers::calls::{Call, Callee, decode, refused};
 use crate::peers::connection::{Connection, PeerError};
 use crate::peers::forgotten::{ANSWER_MAX, ForgottenV1, LogEndV1};
 use crate::peers::wire::Frame;
@@ -25,16 +25,15 @@ use crate::peers::wire::Frame;
 pub(crate) async fn answer_forgotten(
     group: &Group,
     message: ForgottenV1,
-) -> Result<FlagV1, PeerError> {
+) -> Result<bool, PeerError> {
     let entry = log_id(message.entry_term, message.entry_index);
-    let found = group.has_forgotten(message.term, entry).await;
-    let flag = found.map_err(refused)?;
-    if flag {
+    let has_forgotten = group.has_forgotten(message.term, entry).await.map_err(refused)?;
+    if has_forgotten {
         tracing::error!(replica = %group.replica().id(), term = message.term, %entry,
             "this replica lacks what it acknowledged to its leader, so its disk has lost it: suspect \
             until it has caught up under a newer leader");
     }
-    Ok(FlagV1 { flag })
+    Ok(has_forgotten)
 }
 
 /// Sends the end of this leader's log to the other members. A suspect that does not know where its
@@ -81,7 +80,7 @@ pub(crate) async fn tell_end(groups: &Groups, group: &Group, suspect: ReplicaId)
 /// Whether the member will now vote for a candidate whose log reaches that end.
 fn votes(member: ReplicaId, answer: &Result<Frame, PeerError>) -> bool {
     match answer {
-        Ok(reply) => decode::<FlagV1>(reply.body.clone()).is_ok_and(|votes| votes.flag),
+        Ok(reply) => decode(reply.body.clone()).unwrap_or(false),
         Err(error) => {
             tracing::debug!(replica = %member, %error, "a member was not told where the log ends");
             false
@@ -90,9 +89,7 @@ fn votes(member: ReplicaId, answer: &Result<Frame, PeerError>) -> bool {
 }
 
 /// Records the end of the leader's log, and replies whether this member will vote.
-pub(crate) async fn answer_log_end(group: &Group, message: LogEndV1) -> Result<FlagV1, PeerError> {
+pub(crate) async fn answer_log_end(group: &Group, message: LogEndV1) -> Result<bool, PeerError> {
     let last = log_id(message.entry_term, message.entry_index);
-    let votes = group.replica().learn_end(message.term, last).await;
-    let flag = votes.map_err(refused)?;
-    Ok(FlagV1 { flag })
+    group.replica().learn_end(message.term, last).await.map_err(refused)
 }

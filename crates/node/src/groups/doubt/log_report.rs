@@ -10,9 +10,8 @@ use ballast_raft_store::types::{LogId, log_id, term_of};
 use prost::Message;
 
 use crate::groups::Groups;
-use crate::peers::calls::{Call, Callee, Tag, refused};
+use crate::peers::calls::{Callee, refused};
 use crate::peers::connection::PeerError;
-use crate::peers::links::Lane;
 use crate::peers::wire::Frame;
 
 /// Longest wait for a member's reply; the next round asks again.
@@ -20,12 +19,6 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct LogReportAskV1 {}
-
-impl Call for LogReportAskV1 {
-    const TAG: Tag = Tag::LogReport;
-    const LANE: Lane = Lane::Control;
-    type Reply = LogAnswerV1;
-}
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct LogAnswerV1 {
@@ -135,11 +128,7 @@ impl LogReportV1 {
 
 impl Groups {
     /// Works even while the local replica has not joined its group.
-    pub(crate) async fn answer_log_report(
-        &self,
-        frame: &Frame,
-        _ask: LogReportAskV1,
-    ) -> Result<LogAnswerV1, PeerError> {
+    pub(crate) async fn answer_log_report(&self, frame: &Frame) -> Result<LogAnswerV1, PeerError> {
         let replica = self.pool.replica(frame.to).filter(|one| one.group_id() == frame.group_id);
         // If the asked replica was replaced, the log of its successor names the members. The
         // cluster's state lists no members of the cluster group.

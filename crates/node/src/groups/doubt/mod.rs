@@ -8,7 +8,7 @@
 //! A replica with a damaged payload stays out of its group meanwhile. One with a damaged header
 //! runs as a suspect.
 
-mod log_report;
+pub(crate) mod log_report;
 pub(super) mod survivors;
 mod verdict;
 
@@ -29,9 +29,8 @@ use tokio::sync::{Mutex, Notify};
 
 use self::verdict::{Absent, OnEntry, OnTail};
 use super::{Cover, Groups};
-use crate::peers::calls::{Call, Tag, refused};
+use crate::peers::calls::refused;
 use crate::peers::connection::PeerError;
-use crate::peers::links::Lane;
 
 /// The pause between two rounds of questions doubles from the first of these to the second. After a
 /// start, the links to the peers come up within a few of the short pauses.
@@ -132,12 +131,6 @@ pub(crate) struct AcceptLossV1 {
     /// Another shard of the receiver's node, which is to be asked in its place.
     #[prost(uint32, optional, tag = "2")]
     pub(crate) shard: Option<u32>,
-}
-
-impl Call for AcceptLossV1 {
-    const TAG: Tag = Tag::AcceptLoss;
-    const LANE: Lane = Lane::Control;
-    type Reply = AcceptedLossV1;
 }
 
 /// The groups that have gone on without a last write.

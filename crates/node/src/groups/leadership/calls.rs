@@ -1,4 +1,4 @@
-//! Gets an administrator's request to the leader of a volume, wherever that is.
+//! Gets a request to the leader of a volume, wherever that is.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ impl Groups {
         call: C,
     ) -> Result<C::Reply, LeaseError> {
         self.at_leader(volume, async |target| {
-            self.ask_at(target, volume.part.group_id, &call).await
+            self.ask_at(target, volume.part.group_id, &call, ATTEMPT_MAX).await
         })
         .await
     }
@@ -78,17 +78,18 @@ impl Groups {
         }
     }
 
-    /// One attempt, on this shard or another.
-    pub(in crate::groups) async fn ask_at<C: LeaderCall>(
+    /// One attempt, on this shard or another. Only another shard has the time `limit`.
+    pub(crate) async fn ask_at<C: LeaderCall>(
         &self,
         target: NodeShard,
         group_id: GroupId,
         call: &C,
+        limit: Duration,
     ) -> Result<C::Reply, Redirect> {
         if target == self.place() {
             return self.answer_as_leader(group_id, call.clone()).await;
         }
-        self.links.ask_as_leader(Callee::group(target, group_id), call, ATTEMPT_MAX).await
+        self.links.ask_as_leader(Callee::group(target, group_id), call, limit).await
     }
 
     pub(crate) async fn answer_as_leader<C: LeaderCall>(

@@ -2,7 +2,7 @@
 //! request.
 
 pub(super) mod calls;
-pub(super) mod quiesce;
+pub(crate) mod quiesce;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use prost::Message;
 
 use super::Groups;
 use super::damage::forgotten;
-use crate::peers::calls::{Call, Callee, Tag};
+use crate::peers::calls::Callee;
 use crate::peers::links::Lane;
 use crate::peers::redirect::{DONE, Redirect};
 
@@ -36,21 +36,9 @@ pub struct MoveLeaderV1 {
     holds: bool,
 }
 
-impl Call for MoveLeaderV1 {
-    const TAG: Tag = Tag::MoveLeader;
-    const LANE: Lane = Lane::Control;
-    type Reply = MovedV1;
-}
-
 /// Asks a member to take the lead, because the caller can't reach the leader.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct TakeLeadV1 {}
-
-impl Call for TakeLeadV1 {
-    const TAG: Tag = Tag::TakeLead;
-    const LANE: Lane = Lane::Control;
-    type Reply = MovedV1;
-}
 
 impl MoveLeaderV1 {
     pub fn new(to: NodeId, suspect: Option<ReplicaId>) -> Self {

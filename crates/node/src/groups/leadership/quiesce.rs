@@ -18,7 +18,7 @@ use prost::Message;
 
 use crate::context::until_stopped;
 use crate::groups::Groups;
-use crate::peers::calls::{Call, Callee, FlagV1, Tag};
+use crate::peers::calls::Callee;
 use crate::peers::links::Lane;
 
 /// How many times per `sleep_after` the groups are checked for idleness.
@@ -47,6 +47,7 @@ const WOKEN_PER_POLL: usize = 4;
 /// tasks about ten times, and must be answered well within an election timeout.
 const LATE_MAX: Duration = Duration::from_millis(10);
 
+/// Asks a follower to sleep, because its group is idle and in sync. The reply says if it agrees.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct SleepV1 {
     #[prost(uint64, tag = "1")]
@@ -54,12 +55,6 @@ pub(crate) struct SleepV1 {
     /// The last index that every member has.
     #[prost(uint64, tag = "2")]
     pub(crate) last: u64,
-}
-
-impl Call for SleepV1 {
-    const TAG: Tag = Tag::Sleep;
-    const LANE: Lane = Lane::Control;
-    type Reply = FlagV1;
 }
 
 impl Groups {
@@ -174,11 +169,6 @@ impl Groups {
     }
 }
 
-/// A follower's side of [`put_to_sleep`]: whether it agrees.
-pub(crate) fn answer_sleep(group: &Group, ask: SleepV1) -> FlagV1 {
-    FlagV1 { flag: group.sleep_under(ask.term, ask.last) }
-}
-
 fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
@@ -210,7 +200,7 @@ pub(super) async fn put_to_sleep(groups: &Groups, group: &Group, since: Instant)
     let ask = async |&(node, to): &(NodeShard, ReplicaId)| {
         let callee = Callee::replica(node, group.replica().group_id(), to).asked_by(own);
         let answer = groups.links.ask(callee, &SleepV1 { term, last }, patience).await;
-        if !answer.is_ok_and(|agreed| agreed.flag) {
+        if !answer.unwrap_or(false) {
             group.wake();
         }
     };

@@ -10,7 +10,7 @@
 
 pub(super) mod changes;
 mod leading;
-pub(super) mod successor;
+pub(crate) mod successor;
 mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};

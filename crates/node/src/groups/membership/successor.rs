@@ -18,8 +18,7 @@ use prost::Message;
 
 use super::leading::Leading;
 use crate::groups::{Groups, ReplicaReportV1};
-use crate::peers::calls::{Call, Callee, FlagV1, Tag};
-use crate::peers::links::Lane;
+use crate::peers::calls::Callee;
 
 /// Longest that a leader waits for its membership change; the next round asks again.
 const RETIRE_MAX: Duration = Duration::from_secs(3);
@@ -36,23 +35,17 @@ pub(crate) struct RetireV1 {
     remove: bool,
 }
 
-impl Call for RetireV1 {
-    const TAG: Tag = Tag::Retire;
-    const LANE: Lane = Lane::Control;
-    type Reply = FlagV1;
-}
-
 impl Groups {
     /// Answers a [`RetireV1`]. The answer is no unless this node leads the volume.
-    pub(crate) async fn retire_here(&self, group_id: GroupId, ask: RetireV1) -> FlagV1 {
-        let Some(group) = self.group(group_id) else { return FlagV1 { flag: false } };
-        let mut flag = group.has_majority_without(ReplicaId(ask.replica)).await;
-        if flag && ask.remove {
-            timeout(&self.env, RETIRE_MAX, remove_voter(&group, ask.replica)).await;
-            let applied = group.replica().membership();
-            flag = applied.log_id().is_some() && applied.voter_ids().all(|id| id != ask.replica);
+    pub(crate) async fn retire_here(&self, group_id: GroupId, ask: RetireV1) -> bool {
+        let Some(group) = self.group(group_id) else { return false };
+        let has_majority = group.has_majority_without(ReplicaId(ask.replica)).await;
+        if !has_majority || !ask.remove {
+            return has_majority;
         }
-        FlagV1 { flag }
+        timeout(&self.env, RETIRE_MAX, remove_voter(&group, ask.replica)).await;
+        let applied = group.replica().membership();
+        applied.log_id().is_some() && applied.voter_ids().all(|id| id != ask.replica)
     }
 
     /// Asks for a successor of a replica whose vote may be lost.
@@ -91,8 +84,7 @@ async fn remove_voter(group: &Group, replica: u64) {
 
 async fn retire(groups: &Groups, group_id: GroupId, others: &Others, ask: RetireV1) -> bool {
     let Some(leader) = others.leader else { return false };
-    let reply = groups.links.ask(Callee::group(leader, group_id), &ask, 2 * RETIRE_MAX).await;
-    reply.is_ok_and(|reply| reply.flag)
+    groups.links.ask(Callee::group(leader, group_id), &ask, 2 * RETIRE_MAX).await.unwrap_or(false)
 }
 
 async fn confirm_majority(

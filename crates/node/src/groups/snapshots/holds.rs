@@ -28,8 +28,7 @@ use super::cut_at_once;
 use crate::groups::Groups;
 use crate::groups::attachments::leases::CommitLeasesV1;
 use crate::groups::leadership::calls::{ATTEMPT_MAX, LeaderCall, LeaseError};
-use crate::peers::calls::{Call, Callee, Tag};
-use crate::peers::links::Lane;
+use crate::peers::calls::Callee;
 use crate::peers::redirect::Redirect;
 
 /// How long a reservation lasts if nobody ends it: several commits on a busy disk, and less than
@@ -50,6 +49,7 @@ pub(crate) struct PrepareHoldV1 {
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct HoldV1 {}
 
+/// Ends a hold, at once or at a cut.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct EndHoldV1 {
     #[prost(fixed64, tag = "1")]
@@ -73,24 +73,6 @@ pub(crate) struct HoldReplyV1 {
     cut: Option<ConfirmedCut>,
     #[prost(uint64, tag = "5")]
     held_micros: u64,
-}
-
-impl Call for PrepareHoldV1 {
-    const TAG: Tag = Tag::PrepareHold;
-    const LANE: Lane = Lane::Control;
-    type Reply = HoldReplyV1;
-}
-
-impl Call for HoldV1 {
-    const TAG: Tag = Tag::Hold;
-    const LANE: Lane = Lane::Control;
-    type Reply = HoldReplyV1;
-}
-
-impl Call for EndHoldV1 {
-    const TAG: Tag = Tag::EndHold;
-    const LANE: Lane = Lane::Control;
-    type Reply = HoldReplyV1;
 }
 
 impl LeaderCall for PrepareHoldV1 {

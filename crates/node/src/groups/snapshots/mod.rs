@@ -8,10 +8,10 @@
 
 pub(super) mod bases;
 pub(super) mod flattening;
-pub(super) mod holds;
+pub(crate) mod holds;
 pub(super) mod keys;
-pub(super) mod queries;
-pub(super) mod rewrite_cost;
+pub(crate) mod queries;
+pub(crate) mod rewrite_cost;
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -11,10 +11,9 @@ use prost::Message;
 
 use crate::groups::Groups;
 use crate::groups::leadership::calls;
-use crate::peers::calls::{Call, Callee, Tag, refused};
+use crate::peers::calls::{Callee, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::leader_search::Backoff;
-use crate::peers::links::Lane;
 
 /// Longest wait for one replica, which stops a page long before.
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
@@ -51,12 +50,6 @@ pub(crate) struct ChangedV1 {
 /// The codes on the wire.
 const REFUSALS: [(u32, NotListed); 3] =
     [(1, NotListed::NotHere), (2, NotListed::SinceUnknown), (3, NotListed::SinceIsNewer)];
-
-impl Call for ChangedAskV1 {
-    const TAG: Tag = Tag::ChangedBlocks;
-    const LANE: Lane = Lane::Data;
-    type Reply = ChangedV1;
-}
 
 impl ChangedAskV1 {
     pub fn new(snapshot: SnapshotId, since: Option<SnapshotId>, from: u64) -> Self {
@@ -221,9 +214,3 @@ struct ChargeV1 {
 /// Asks what a volume's snapshots take on a node's replica.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct SnapshotBytesAskV1 {}
-
-impl Call for SnapshotBytesAskV1 {
-    const TAG: Tag = Tag::SnapshotBytes;
-    const LANE: Lane = Lane::Control;
-    type Reply = SnapshotBytesV1;
-}

@@ -13,8 +13,6 @@ use prost::Message;
 
 use crate::groups::Groups;
 use crate::groups::leadership::calls::{LeaderCall, LeaseError};
-use crate::peers::calls::{Call, Tag};
-use crate::peers::links::Lane;
 use crate::peers::redirect::Redirect;
 
 /// How long the leader counts before it answers: well within the time-out of a call.
@@ -29,12 +27,6 @@ pub(crate) struct CostAskV1 {
     /// The block to count from. Without it, the question is only who writes to the volume.
     #[prost(uint64, optional, tag = "2")]
     from: Option<u64>,
-}
-
-impl Call for CostAskV1 {
-    const TAG: Tag = Tag::RewriteCost;
-    const LANE: Lane = Lane::Control;
-    type Reply = CostV1;
 }
 
 #[derive(Clone, PartialEq, Message)]

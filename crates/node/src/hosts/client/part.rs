@@ -16,16 +16,16 @@ use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::entry::Origin;
 use ballast_volume::operation::{ExecuteError, Operation, OperationReply};
+use ballast_volume::state::command::DetachV1;
 use bytes::Bytes;
 
 use super::AttachError;
 use super::requests::Requests;
 use crate::counter;
-use crate::groups::{AttachOutcome, AttachV1, AttachmentV1, TakeLeadV1};
+use crate::groups::{AttachOutcome, AttachV1, TakeLeadV1};
 use crate::hosts::operate::OperateV1;
 use crate::hosts::{Hosts, only_reads, operate};
-use crate::peers::calls::{Call, Callee};
-use crate::peers::connection::PeerError;
+use crate::peers::calls::Callee;
 use crate::peers::leader_search::{Backoff, LeaderSearch, PAUSE_MAX};
 use crate::peers::links::Lane;
 use crate::peers::redirect::Redirect;
@@ -128,27 +128,17 @@ impl PartClient {
         if target == self.hosts.groups.place() {
             return self.hosts.groups.attach_here(self.group_id, ask).await;
         }
-        self.call(target, &ask).await?.attached()
-    }
-
-    async fn detach_at(&self, target: NodeShard, ask: AttachmentV1) -> Result<(), Redirect> {
-        if target == self.hosts.groups.place() {
-            return self.hosts.groups.detach_here(self.group_id, ask).await;
-        }
-        self.call(target, &ask).await?.detached()
-    }
-
-    async fn call<C: Call>(&self, target: NodeShard, ask: &C) -> Result<C::Reply, PeerError> {
-        self.hosts.links.ask(self.callee(target), ask, ATTEMPT_MAX).await
+        self.hosts.links.ask(self.callee(target), &ask, ATTEMPT_MAX).await?.attached()
     }
 
     /// Ends a writer's attachment if a leader is reachable.
     pub(super) async fn detach(&self) {
         let Some(generation) = self.generation else { return };
-        let ask = AttachmentV1 { attachment: self.attachment.0, generation: generation.0 };
+        let ask = DetachV1 { attachment: self.attachment.0, generation: generation.0 };
         for _ in 0..3 {
             let target = self.target();
-            let Err(redirect) = self.detach_at(target, ask).await else { return };
+            let detached = self.hosts.groups.ask_at(target, self.group_id, &ask, ATTEMPT_MAX);
+            let Err(redirect) = detached.await else { return };
             self.search.failed(target, redirect);
             self.hosts.env.sleep(PAUSE_MAX).await;
         }

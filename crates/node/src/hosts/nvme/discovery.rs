@@ -17,36 +17,21 @@ use super::admission::serving_nodes;
 use super::connection::Connection;
 use crate::config::Contact;
 use crate::hosts::Hosts;
-use crate::peers::calls::{Call, Callee, Tag};
-use crate::peers::links::Lane;
+use crate::peers::calls::Callee;
 
 /// How long a host without keep-alives may be silent: what the specification suggests.
 const SILENCE_MAX: Duration = Duration::from_mins(2);
 
 const ASK_MAX: Duration = Duration::from_secs(1);
 
-/// Where a node listens for NVMe/TCP hosts.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct PortalV1 {
-    /// `IP:PORT`; empty if it does not listen.
-    #[prost(string, tag = "1")]
-    pub(crate) address: String,
-}
-
 /// Asks where a node listens for NVMe/TCP hosts.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct PortalAskV1 {}
 
-impl Call for PortalAskV1 {
-    const TAG: Tag = Tag::Portal;
-    const LANE: Lane = Lane::Control;
-    type Reply = PortalV1;
-}
-
 impl Hosts {
-    pub(crate) fn nvme_portal(&self) -> PortalV1 {
-        let address = self.nvme.address.borrow().as_ref().map(ToString::to_string);
-        PortalV1 { address: address.unwrap_or_default() }
+    /// `IP:PORT`; empty if this shard does not listen.
+    pub(crate) fn nvme_portal(&self) -> String {
+        self.nvme.address.borrow().as_ref().map_or_default(ToString::to_string)
     }
 }
 
@@ -110,7 +95,7 @@ async fn portal_of(hosts: &Hosts, node: &Contact) -> Option<SocketAddr> {
             .await
             .ok()?
     };
-    let listener: SocketAddr = portal.address.parse().ok()?;
+    let listener: SocketAddr = portal.parse().ok()?;
     if !listener.ip().is_unspecified() {
         return Some(listener);
     }

@@ -32,8 +32,7 @@ use tokio::sync::{Notify, Semaphore};
 use self::association::Association;
 pub(crate) use self::discovery::PortalAskV1;
 use super::Hosts;
-use crate::peers::calls::{Call, Callee, FlagV1, Tag};
-use crate::peers::links::Lane;
+use crate::peers::calls::Callee;
 
 /// How long one request to move paths waits for a standby to open.
 const MOVE_MAX: Duration = Duration::from_secs(1);
@@ -97,12 +96,6 @@ pub(crate) struct NvmeCounts {
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(crate) struct OpenPathsV1 {}
 
-impl Call for OpenPathsV1 {
-    const TAG: Tag = Tag::OpenPaths;
-    const LANE: Lane = Lane::Control;
-    type Reply = FlagV1;
-}
-
 impl Hosts {
     pub(crate) fn nvme_counts(&self) -> NvmeCounts {
         let living = self.nvme.living.borrow();
@@ -131,28 +124,28 @@ impl Hosts {
     /// Returns `false` if `node` has a standby that did not open in time.
     pub async fn move_paths(&self, group_id: GroupId, node: NodeId) -> bool {
         if node == self.config.node {
-            return self.open_paths_on_node(group_id).await.flag;
+            return self.open_paths_on_node(group_id).await;
         }
         let way = self.groups.way_to(node, group_id).filter(|_| self.config.nvme_listen.is_some());
         let Some(way) = way else { return true };
         let asked = self.links.ask(Callee::group(way, group_id), &OpenPathsV1 {}, 2 * MOVE_MAX);
         // Without an answer, the path that stays open forwards to the new leader.
-        !matches!(asked.await, Ok(FlagV1 { flag: false }))
+        asked.await.unwrap_or(true)
     }
 
     /// Opens this node's standbys of a volume. Tells whether all were answered in time.
-    pub(crate) async fn open_paths_on_node(&self, group_id: GroupId) -> FlagV1 {
+    pub(crate) async fn open_paths_on_node(&self, group_id: GroupId) -> bool {
         let elsewhere = self.links.ask_siblings(group_id, &OpenPathsV1 {}, MOVE_MAX * 3 / 2);
         let (here, elsewhere) = join(self.open_paths_here(group_id), elsewhere).await;
-        FlagV1 { flag: here.flag && elsewhere.iter().all(|opened| opened.flag) }
+        here && !elsewhere.contains(&false)
     }
 
-    pub(crate) async fn open_paths_here(&self, group_id: GroupId) -> FlagV1 {
+    pub(crate) async fn open_paths_here(&self, group_id: GroupId) -> bool {
         let all = self.nvme.of_volume(group_id);
         let opened = join_all(all.iter().map(|association| association.take_over()));
-        let flag = timeout(&self.env, MOVE_MAX, opened).await.is_some();
+        let is_in_time = timeout(&self.env, MOVE_MAX, opened).await.is_some();
         // A wish that outlived the move could take the volume back after the next one.
         all.iter().for_each(|association| association.cancel_take_over());
-        FlagV1 { flag }
+        is_in_time
     }
 }
