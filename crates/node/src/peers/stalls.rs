@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ballast_block::{GroupId, ReplicaId};
+use ballast_cluster::health::StallV1;
 use ballast_env::clock::Instant;
 
 use super::connection::PeerError;
@@ -21,15 +22,6 @@ const FAILURES_MIN: u32 = 2;
 
 /// How long after its last attempt a resync is forgotten: its replica is away, or needs none.
 const FORGOTTEN_AFTER: Duration = Duration::from_mins(1);
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Stall {
-    pub(crate) replica: ReplicaId,
-    pub(crate) lasts: Duration,
-    /// The attempts that have failed in that time.
-    pub(crate) failures: u32,
-    pub(crate) last_error: Option<PeerError>,
-}
 
 struct Attempts {
     /// The transfer of the latest.
@@ -120,19 +112,18 @@ impl Stalls {
         group: GroupId,
         runs: impl Fn(u64) -> bool,
         now: Instant,
-    ) -> Vec<Stall> {
+    ) -> Vec<StallV1> {
         let of_group = self.0.range((group, ReplicaId(0))..=(group, ReplicaId(u64::MAX)));
         let stalls = of_group.filter_map(|(&(_, replica), attempts)| {
             let (lasts, idle) = (now.since(attempts.furthest_at), now.since(attempts.active_at));
             let repeats = attempts.failures >= FAILURES_MIN && lasts >= STALLED_AFTER;
             let hangs = runs(attempts.transfer) && idle >= STALLED_AFTER && !attempts.is_sent;
             let is_current = runs(attempts.transfer) || idle < FORGOTTEN_AFTER;
-            let (failures, last_error) = (attempts.failures, attempts.last_error.clone());
-            (repeats && is_current || hangs).then_some(Stall {
-                replica,
-                lasts,
-                failures,
-                last_error,
+            (repeats && is_current || hangs).then(|| StallV1 {
+                replica: replica.0,
+                seconds: lasts.as_secs(),
+                failures: attempts.failures,
+                last_error: attempts.last_error.as_ref().map_or_default(PeerError::to_string),
             })
         });
         stalls.collect()
@@ -157,10 +148,7 @@ mod tests {
     }
 
     fn stall(stalls: &Stalls, seconds: u64) -> Option<(u64, u32)> {
-        stalls
-            .of(TO.0, |_| true, at(seconds))
-            .pop()
-            .map(|stall| (stall.lasts.as_secs(), stall.failures))
+        stalls.of(TO.0, |_| true, at(seconds)).pop().map(|stall| (stall.seconds, stall.failures))
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ballast_block::checksum::crc32;
 use ballast_block::{GroupId, ReplicaId};
+use ballast_cluster::health::StallV1;
 use ballast_cluster::limits::LARGE_STATE_BYTES_MAX;
 use ballast_env::Env;
 use ballast_env::clock::Instant;
@@ -18,7 +19,7 @@ use prost::Message;
 use super::calls::{Callee, refused};
 use super::connection::PeerError;
 use super::links::Links;
-use super::stalls::{Stall, Stalls};
+use super::stalls::Stalls;
 use crate::limits::STATE_PART_BYTES;
 
 /// Longest wait for one part, which its sender has in memory.
@@ -97,7 +98,7 @@ impl Transfers {
         self.stalls.borrow_mut()
     }
 
-    pub(crate) fn stalled(&self, group_id: GroupId, now: Instant) -> Vec<Stall> {
+    pub(crate) fn stalled(&self, group_id: GroupId, now: Instant) -> Vec<StallV1> {
         self.stalls.borrow().of(group_id, |id| self.get(id).is_some(), now)
     }
 

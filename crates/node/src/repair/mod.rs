@@ -47,7 +47,7 @@ use crate::peers::transfers::Transfers;
 const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's resync totals since it started.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Resyncs {
     /// Bytes that its replicas pulled.
     pub received: u64,
@@ -74,9 +74,7 @@ pub struct Repair {
     /// The resyncs that peers are pulling from here.
     rebuilds: Rebuilds,
     rounds: RefCell<Rounds>,
-    resync_received: Cell<u64>,
-    resync_sent: Cell<u64>,
-    resyncs: Cell<u64>,
+    resyncs: Cell<Resyncs>,
 }
 
 impl Repair {
@@ -102,9 +100,7 @@ impl Repair {
             scrubs: Scrubs::load(&context.pool),
             rebuilds: Rebuilds::default(),
             rounds: RefCell::default(),
-            resync_received: Cell::new(0),
-            resync_sent: Cell::new(0),
-            resyncs: Cell::new(0),
+            resyncs: Cell::default(),
         })
     }
 
@@ -113,11 +109,7 @@ impl Repair {
     }
 
     pub(crate) fn resyncs(&self) -> Resyncs {
-        Resyncs {
-            received: self.resync_received.get(),
-            sent: self.resync_sent.get(),
-            installed: self.resyncs.get(),
-        }
+        self.resyncs.get()
     }
 
     /// Replaces each damaged block with a peer's copy. Returns whether all were repaired.

@@ -13,9 +13,7 @@ use ballast_raft_store::replica::{
 use bytes::Bytes;
 
 use super::messages::ResyncPageAskV1;
-use super::progress::Given;
-use super::{Repair, progress, rounds};
-use crate::counter;
+use super::{Repair, Resyncs, progress, rounds};
 use crate::groups::NoCopy;
 use crate::limits::RESYNC_PAGE_BYTES_MAX;
 use crate::pace::Copying;
@@ -52,8 +50,8 @@ impl Repair {
         }
         let bytes = page_bytes(&page);
         self.pace_page(copying, bytes).await;
-        counter::add(&self.resync_sent, bytes);
-        progress::note(self, &pin, &Given { to: call.from, ask, bytes, next: page.next });
+        self.resyncs.update(|all| Resyncs { sent: all.sent + bytes, ..all });
+        progress::note(self, &pin, call.from, ask, &page);
         self.rounds.borrow_mut().note_sent(call.from, bytes);
         Ok(page)
     }

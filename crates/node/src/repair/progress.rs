@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 
 use ballast_block::{GroupId, ReplicaId, Sequence};
 use ballast_env::clock::Instant;
-use ballast_raft_store::replica::Pin;
+use ballast_raft_store::replica::{DiffPage, Pin};
 
 use super::Repair;
 use super::messages::ResyncPageAskV1;
-use super::pages::changed;
+use super::pages::{changed, page_bytes};
 use crate::groups::{RebuildV1, StallV1};
 
 struct Progress {
@@ -55,18 +55,15 @@ impl Progress {
 #[derive(Default)]
 pub(crate) struct Rebuilds(RefCell<BTreeMap<u64, Progress>>);
 
-/// A page that was given to a peer.
-pub(crate) struct Given {
-    pub(crate) to: ReplicaId,
-    pub(crate) ask: ResyncPageAskV1,
-    pub(crate) bytes: u64,
-    /// Where the next page starts; `None` after the last.
-    pub(crate) next: Option<u64>,
-}
-
-/// Notes a page of `pin`.
-pub(crate) fn note(repair: &Repair, pin: &Pin, page: &Given) {
-    let &Given { to, ask, bytes, next } = page;
+/// Notes a page of `pin` that was given to the replica `to`.
+pub(crate) fn note(
+    repair: &Repair,
+    pin: &Pin,
+    to: ReplicaId,
+    ask: ResyncPageAskV1,
+    page: &DiffPage,
+) {
+    let (bytes, next) = (page_bytes(page), page.next);
     let mut all = repair.rebuilds.0.borrow_mut();
     all.retain(|&transfer, _| repair.transfers.get(transfer).is_some());
     if ask.holes || repair.transfers.get(ask.transfer).is_none() {
@@ -102,13 +99,6 @@ impl Repair {
 
     /// The replicas of a volume whose resync from here gets nowhere.
     pub(crate) fn stalls_of(&self, group_id: GroupId) -> Vec<StallV1> {
-        let stalled = self.transfers.stalled(group_id, self.env.now()).into_iter();
-        let told = stalled.map(|stall| StallV1 {
-            replica: stall.replica.0,
-            seconds: stall.lasts.as_secs(),
-            failures: stall.failures,
-            last_error: stall.last_error.map_or_default(|error| error.to_string()),
-        });
-        told.collect()
+        self.transfers.stalled(group_id, self.env.now())
     }
 }

@@ -26,11 +26,10 @@ use futures_util::future::{OptionFuture, join};
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::Snapshot;
 
-use super::Repair;
 use super::messages::{ResyncPageAskV1, decode_page, decode_snapshots};
 use super::pages::page_bytes;
 use super::reach::{Gap, Reach};
-use crate::counter;
+use super::{Repair, Resyncs};
 use crate::peers::calls::{Callee, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::raft_codec;
@@ -104,7 +103,7 @@ impl Repair {
             group.raft().install_full_snapshot(vote, snapshot).await.map_err(refused)?;
         tracing::info!(replica = %replica.id(), ?index, bytes = bytes.get(), in_place,
             "resync installed");
-        counter::add(&self.resyncs, 1);
+        self.resyncs.update(|all| Resyncs { installed: all.installed + 1, ..all });
         Ok(installed.vote)
     }
 
@@ -358,7 +357,7 @@ impl Pulling<'_> {
         let more = page_bytes(page);
         self.bytes.set(self.bytes.get() + more);
         self.share.note_received(more);
-        counter::add(&self.repair.resync_received, more);
+        self.repair.resyncs.update(|all| Resyncs { received: all.received + more, ..all });
         more
     }
 

@@ -10,31 +10,15 @@ use prost::Message;
 
 use super::command::{GrantV1, SetLeasesV1};
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LeaseTable {
-    revision: u64,
-    /// Sorted by ascending epoch.
-    grants: Vec<Grant>,
-    /// See [`SetLeasesV1::rewinds`].
-    rewinds: u64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Grant {
-    /// The lease's fencing token.
-    pub epoch: Epoch,
-    pub writes: bool,
-    /// Whether other holders may write at the same time.
-    pub shared: bool,
-}
-
 /// The lease table as stored in the volume's state.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct LeaseTableV1 {
+pub struct LeaseTable {
     #[prost(uint64, tag = "1")]
     revision: u64,
+    /// Sorted by ascending epoch, and without epoch 0.
     #[prost(message, repeated, tag = "2")]
     grants: Vec<GrantV1>,
+    /// See [`SetLeasesV1::rewinds`].
     #[prost(uint64, tag = "3")]
     rewinds: u64,
 }
@@ -56,8 +40,8 @@ impl LeaseTable {
     }
 
     /// The lease of that epoch, while it is in force.
-    pub fn grant(&self, epoch: Epoch) -> Option<Grant> {
-        self.grants.iter().find(|grant| grant.epoch == epoch).copied()
+    pub fn grant(&self, epoch: Epoch) -> Option<GrantV1> {
+        self.grants.iter().find(|grant| grant.epoch == epoch.get()).copied()
     }
 
     pub fn has_ended(&self, epoch: Option<Epoch>) -> bool {
@@ -81,8 +65,15 @@ impl LeaseTable {
         if new.revision <= self.revision {
             return false;
         }
-        *self = Self::from_wire(new.revision, &new.grants, self.rewinds);
+        *self = Self { revision: new.revision, grants: new.grants.clone(), ..*self }.normalized();
         true
+    }
+
+    /// Orders grants that were decoded, and drops any that names no lease.
+    pub(crate) fn normalized(mut self) -> Self {
+        self.grants.retain(|grant| Epoch::new(grant.epoch).is_some());
+        self.grants.sort_unstable_by_key(|grant| grant.epoch);
+        self
     }
 
     /// Whether an attachment that was made under `epoch` may still write.
@@ -91,28 +82,5 @@ impl LeaseTable {
             None => !self.is_leased(),
             Some(epoch) => self.grant(epoch).is_some_and(|grant| grant.writes),
         }
-    }
-
-    pub(crate) fn to_state(&self) -> LeaseTableV1 {
-        let wire = |grant: &Grant| GrantV1 {
-            epoch: grant.epoch.get(),
-            writes: grant.writes,
-            shared: grant.shared,
-        };
-        let grants = self.grants.iter().map(wire).collect();
-        LeaseTableV1 { revision: self.revision, grants, rewinds: self.rewinds }
-    }
-
-    pub(crate) fn from_state(state: &LeaseTableV1) -> Self {
-        Self::from_wire(state.revision, &state.grants, state.rewinds)
-    }
-
-    fn from_wire(revision: u64, grants: &[GrantV1], rewinds: u64) -> Self {
-        let grant = |wire: &GrantV1| {
-            Some(Grant { epoch: Epoch::new(wire.epoch)?, writes: wire.writes, shared: wire.shared })
-        };
-        let mut grants: Vec<Grant> = grants.iter().filter_map(grant).collect();
-        grants.sort_unstable_by_key(|grant| grant.epoch);
-        Self { revision, grants, rewinds }
     }
 }

@@ -33,7 +33,7 @@ use self::command::{
 };
 use self::content::{Author, Content, ContentRecord, ContentV1};
 use self::keys::{Keys, PLAIN, SetKeysV1};
-use self::leases::{LeaseTable, LeaseTableV1};
+use self::leases::LeaseTable;
 use self::rewrites::{OWN, Rewrite, Rewrites, RewritesV1};
 use self::snapshots::{Cut, Snapshots, SnapshotsV1};
 use self::writers::{WriterV1, Writers};
@@ -68,7 +68,7 @@ struct StateV1 {
     #[prost(message, repeated, tag = "6")]
     writers: Vec<WriterV1>,
     #[prost(message, optional, tag = "7")]
-    leases: Option<LeaseTableV1>,
+    leases: Option<LeaseTable>,
     #[prost(message, optional, tag = "8")]
     content: Option<ContentV1>,
     #[prost(message, optional, tag = "9")]
@@ -576,7 +576,7 @@ impl Machine for VolumeState {
             size: self.size,
             generation: self.generation.0,
             writers: self.writers.to_state(),
-            leases: Some(self.leases.to_state()),
+            leases: Some(self.leases.clone()),
             content: Some(self.content.to_state()),
             snapshots,
             rewrites,
@@ -616,7 +616,7 @@ impl Machine for VolumeState {
         self.size = state.size;
         self.generation = Generation(state.generation);
         self.writers = Writers::from_state(state.writers);
-        self.leases = state.leases.as_ref().map_or_default(LeaseTable::from_state);
+        self.leases = state.leases.unwrap_or_default().normalized();
         self.content = content;
         self.keys = state.keys.unwrap_or_default();
         (self.is_restored, self.filled_under) = (state.is_restored, Epoch::new(state.filled_under));
