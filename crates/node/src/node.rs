@@ -30,7 +30,7 @@ use crate::peers::inbound;
 use crate::peers::links::Handler;
 use crate::server;
 use crate::server::Server;
-use crate::shards::{HandOver, ShardRole, ShardWiring};
+use crate::shards::{HandOver, Protocol, ShardRole, ShardWiring};
 use crate::upkeep::Upkeep;
 
 /// How often a stand-in looks whether it has caught up with the cluster group.
@@ -254,31 +254,23 @@ async fn adopt_connections(
     mut hand_overs: mpsc::Receiver<HandOver>,
     handler: Rc<dyn Handler>,
 ) {
-    while let Some(hand_over) = hand_overs.recv().await {
-        let (HandOver::Peer { from: source, .. }
-        | HandOver::Nbd { from: source, .. }
-        | HandOver::Nvme { from: source, .. }) = &hand_over;
-        let source = source.clone();
-        let taken = match hand_over {
-            HandOver::Peer { stream, hello, from } => {
-                stream.move_to(Detached::adopt).map(|stream| {
-                    let links = modules.links.clone();
-                    let served =
-                        inbound::adopt_connection(links, stream, hello, from, handler.clone());
-                    modules.context.env.spawn(served);
-                })
+    let Modules { hosts, links, context, .. } = &*modules;
+    while let Some(HandOver { stream, from, protocol }) = hand_overs.recv().await {
+        match (stream.move_to(Detached::adopt), protocol) {
+            (Ok(stream), Protocol::Peer(hello)) => {
+                let served =
+                    inbound::adopt_connection(links.clone(), stream, hello, from, handler.clone());
+                context.env.spawn(served);
             }
-            HandOver::Nbd { stream, handshake, open, from } => {
-                let adopted = stream.move_to(Detached::adopt);
-                adopted.map(|stream| modules.hosts.resume_nbd(stream, *handshake, open, from))
+            (Ok(stream), Protocol::Nbd(handshake, open)) => {
+                hosts.resume_nbd(stream, *handshake, open, from)
             }
-            HandOver::Nvme { stream, session, connect, from } => {
-                let adopted = stream.move_to(Detached::adopt);
-                adopted.map(|stream| modules.hosts.resume_nvme(stream, *session, connect, from))
+            (Ok(stream), Protocol::Nvme(session, connect)) => {
+                hosts.resume_nvme(stream, *session, connect, from)
             }
-        };
-        if let Err(error) = taken {
-            tracing::warn!(from = source, %error, "can't adopt a connection from another shard");
+            (Err(error), _) => {
+                tracing::warn!(from, %error, "can't adopt a connection from another shard");
+            }
         }
     }
 }

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use ballast_block::{ClusterId, GroupId, Level, NodeId, PoolId, ShardId};
 use ballast_cluster::{ClusterState, Command, PoolStart, Reply};
-use ballast_env::Detached;
+use ballast_env::{AnyStream, Detached};
 use ballast_nbd::{OpenExport, SuspendedHandshake};
 use ballast_nvme_tcp::{Connect, SuspendedSession};
 use ballast_secure::Secured;
@@ -32,23 +32,21 @@ const SHARD_HAND_OVERS_MAX: usize = 256;
 /// once.
 const SHARD_CALLS_MAX: usize = 64;
 
-pub(crate) enum HandOver {
-    /// A peer's connection, after its hello.
-    Peer { stream: Secured<Detached>, hello: Bytes, from: String },
-    /// An NBD client's connection, waiting for an export to be opened.
-    Nbd {
-        stream: Secured<Detached>,
-        handshake: Box<SuspendedHandshake>,
-        open: OpenExport,
-        from: String,
-    },
-    /// An NVMe host's connection, waiting for the answer to its Connect.
-    Nvme {
-        stream: Secured<Detached>,
-        session: Box<SuspendedSession>,
-        connect: Connect,
-        from: String,
-    },
+/// A connection on its way to another shard.
+pub(crate) struct HandOver {
+    pub(crate) stream: Secured<Detached>,
+    pub(crate) from: String,
+    pub(crate) protocol: Protocol,
+}
+
+/// How far a connection has come when it is handed over.
+pub(crate) enum Protocol {
+    /// A peer has sent this hello.
+    Peer(Bytes),
+    /// An NBD client waits for an export to be opened.
+    Nbd(Box<SuspendedHandshake>, OpenExport),
+    /// An NVMe host waits for the answer to its Connect.
+    Nvme(Box<SuspendedSession>, Connect),
 }
 
 pub(crate) struct SiblingCall {
@@ -89,13 +87,15 @@ struct ShardChannel {
     is_open: Arc<AtomicBool>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum HandOverError {
     /// The node has no pool for it, or that pool has failed, or is not open yet.
     #[error("this node has no pool for {0} that serves")]
     ShardNotHere(ShardId),
     #[error("{0} of this node is overloaded with new connections")]
     ShardBusy(ShardId),
+    #[error(transparent)]
+    Detach(#[from] std::io::Error),
 }
 
 impl ShardChannels {
@@ -109,6 +109,19 @@ impl ShardChannels {
             mpsc::error::TrySendError::Full(()) => HandOverError::ShardBusy(shard),
             mpsc::error::TrySendError::Closed(()) => HandOverError::ShardNotHere(shard),
         })
+    }
+
+    /// Moves a connection to another shard, or else drops it. No other path leaves a shard.
+    pub(crate) fn hand_over(
+        &self,
+        to: ShardId,
+        stream: Secured<AnyStream>,
+        from: &str,
+        protocol: impl FnOnce() -> Protocol,
+    ) -> Result<(), HandOverError> {
+        let (channel, stream) = (self.reserve(to)?, stream.move_to(AnyStream::detach)?);
+        channel.send(HandOver { stream, from: from.to_owned(), protocol: protocol() });
+        Ok(())
     }
 
     /// Lets the shard receive connections from now on.

@@ -24,7 +24,7 @@ use super::links::{HANDSHAKE_MAX, Handler, Links, PING_INTERVAL, SILENCE_MAX};
 use super::wire::{Frame, FrameReader, Kind};
 use crate::limits::STREAM_FRAMES_MAX;
 use crate::security::{Caller, Pass};
-use crate::shards::{HandOver, HandOverError};
+use crate::shards::{HandOverError, Protocol};
 
 /// Serves a connection that was accepted: here, or on the shard that it is for.
 pub(super) async fn accept_one(
@@ -62,11 +62,11 @@ pub(super) async fn accept_one(
     if called == links.identity().shard {
         return serve(links, connection, stream, (peer, hello), from, handler).await;
     }
-    let handed =
-        links.channels.reserve(called).map(|channel| (channel, stream.move_to(AnyStream::detach)));
-    match handed {
-        Ok((channel, Ok(stream))) => channel.send(HandOver::Peer { stream, hello, from }),
-        Ok((_, Err(error))) => tracing::warn!(from, %error, "can't hand a peer to its shard"),
+    match links.channels.hand_over(called, stream, &from, || Protocol::Peer(hello)) {
+        Ok(()) => {}
+        Err(HandOverError::Detach(error)) => {
+            tracing::warn!(from, %error, "can't hand a peer to its shard")
+        }
         Err(error @ HandOverError::ShardNotHere(_)) => {
             tracing::debug!(from, peer = %peer.node, %error, "can't serve the peer's shard");
         }

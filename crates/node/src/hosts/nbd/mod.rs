@@ -40,7 +40,7 @@ use super::socket::{ACCEPT_PAUSE, CLOSING_MAX, Quantum, close, flush};
 use super::throttle::Pause;
 use crate::limits::NBD_HANDSHAKE_SECONDS_MAX;
 use crate::security::{Caller, Pass};
-use crate::shards::HandOver;
+use crate::shards::Protocol;
 
 impl Hosts {
     /// Resumes a connection that another shard of this node accepted.
@@ -300,25 +300,12 @@ impl Connection {
         self.exports(&self.caller()).better_shard(open).filter(|_| open.purpose == Purpose::Attach)
     }
 
-    /// Moves the connection to another shard, with any input not yet parsed. No other path leaves a
-    /// shard.
+    /// Moves the connection to another shard, with any input not yet parsed.
     fn hand_over(self, shard: ShardId, open: OpenExport) {
         let Self { hosts, stream, from, session, .. } = self;
-        let handed = hosts
-            .channels
-            .reserve(shard)
-            .map(|channel| (channel, stream.move_to(AnyStream::detach)));
-        match handed {
-            Ok((channel, Ok(stream))) => {
-                let handshake = Box::new(session.suspend());
-                channel.send(HandOver::Nbd { stream, handshake, open, from });
-            }
-            Ok((_, Err(error))) => {
-                tracing::warn!(from, %error, "can't hand an NBD client to its volume's shard")
-            }
-            Err(error) => {
-                tracing::warn!(from, %error, "can't hand an NBD client to its volume's shard")
-            }
+        let protocol = || Protocol::Nbd(Box::new(session.suspend()), open);
+        if let Err(error) = hosts.channels.hand_over(shard, stream, &from, protocol) {
+            tracing::warn!(from, %error, "can't hand an NBD client to its volume's shard");
         }
     }
 

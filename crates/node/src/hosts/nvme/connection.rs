@@ -26,7 +26,7 @@ use crate::hosts::socket::{ACCEPT_PAUSE, CLOSING_MAX, Quantum, close};
 use crate::hosts::throttle::Pause;
 use crate::limits::{NVME_HANDSHAKE_SECONDS_MAX, NVME_PASSING_ONE_IN};
 use crate::security::{Caller, Denial, Pass};
-use crate::shards::HandOver;
+use crate::shards::Protocol;
 
 impl Hosts {
     pub(crate) fn serve_nvme(
@@ -250,17 +250,9 @@ impl Connection {
 
     fn hand_over(self, shard: ShardId, connect: Connect) {
         let Self { hosts, stream, session, from, .. } = self;
-        match (hosts.channels.reserve(shard), stream.move_to(AnyStream::detach)) {
-            (Ok(channel), Ok(stream)) => {
-                let session = Box::new(session.suspend());
-                channel.send(HandOver::Nvme { stream, session, connect, from });
-            }
-            (Err(error), _) => {
-                tracing::warn!(from, %error, "can't hand an NVMe host to its volume's shard")
-            }
-            (_, Err(error)) => {
-                tracing::warn!(from, %error, "can't hand an NVMe host to its volume's shard")
-            }
+        let protocol = || Protocol::Nvme(Box::new(session.suspend()), connect);
+        if let Err(error) = hosts.channels.hand_over(shard, stream, &from, protocol) {
+            tracing::warn!(from, %error, "can't hand an NVMe host to its volume's shard");
         }
     }
 
