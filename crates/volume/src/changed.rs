@@ -28,7 +28,7 @@ pub async fn page(
     since: Option<SnapshotId>,
     from: u64,
 ) -> Result<ChangedPage, NotListed> {
-    let replica = member.group().replica();
+    let replica = member.replica();
     let (blocks, since, is_flattened_between) = {
         let state = member.state();
         let cut = state.snapshots().get(snapshot).filter(|_| !replica.has_diverged());

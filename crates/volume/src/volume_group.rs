@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::buffer::BufferPool;
-use ballast_block::{BlockRange, ByteRange, Epoch, KeyId, SnapshotId};
+use ballast_block::{BlockRange, ByteRange, Epoch, GroupId, KeyId, SnapshotId};
 use ballast_env::Env;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::entry::Origin;
@@ -89,6 +89,18 @@ impl VolumeGroup {
 
     pub fn group(&self) -> &Group {
         &self.context.group
+    }
+
+    pub fn replica(&self) -> &Replica {
+        self.group().replica()
+    }
+
+    pub fn group_id(&self) -> GroupId {
+        self.group().id()
+    }
+
+    pub fn leads(&self) -> bool {
+        self.group().leads()
     }
 
     /// The replicated state as it is applied here.

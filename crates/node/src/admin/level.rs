@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use ballast_block::{Feature, Level, NodeId, PoolId, ShardId};
 use ballast_cluster::{
-    ClusterCommand, Coded, Command, Error, InTheWay, NodeLevel, PoolStart, PoolState, Rise,
+    ClusterCommand, Coded, Error, InTheWay, NodeLevel, PoolStart, PoolState, Rise,
 };
 use ballast_env::clock::timeout;
 use prost::Message;
@@ -274,7 +274,7 @@ impl Admin {
     pub(crate) async fn run_cluster_level(self: Rc<Self>) {
         let (env, after, nobody) = (&self.env, self.config.level_after, BTreeSet::new());
         let raise_after = async |running| {
-            if self.cluster.group().is_some_and(|group| group.leading_term().is_some())
+            if self.cluster.group().is_some_and(|group| group.leads())
                 && let Err(error) = raise(&self, running, &nobody).await
             {
                 tracing::debug!(%error, "the feature level does not rise yet");
@@ -345,7 +345,7 @@ async fn raise(admin: &Admin, running: Duration, without: &BTreeSet<NodeId>) -> 
     let to = to.min(planned.to);
     admin
         .cluster
-        .propose(&Command::Cluster(ClusterCommand::RaiseLevel { to, starts }))
+        .propose(&ClusterCommand::RaiseLevel { to, starts }.into())
         .await?
         .into_result()?;
     tracing::info!(%to, "the cluster has risen to a feature level");

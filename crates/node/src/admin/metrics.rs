@@ -194,7 +194,7 @@ impl Admin {
         snapshots(self, &volume_groups);
         trash(self, &volume_groups);
         for member in volume_groups {
-            let id = member.group().replica().group_id();
+            let id = member.group_id();
             let volume = volume_name(self, id);
             group(self, &volume, member.group());
             space(self, &volume, &member);
@@ -212,7 +212,7 @@ fn volume_name(admin: &Admin, group_id: GroupId) -> String {
 fn snapshots(admin: &Admin, members: &[VolumeGroup]) {
     let state = admin.cluster.state();
     let (mut held, mut total) = (Vec::new(), 0);
-    for replica in members.iter().map(|member| member.group().replica()) {
+    for replica in members.iter().map(|member| member.replica()) {
         let Some(volume) = state.volume_of_group(replica.group_id()) else { continue };
         let labels = [("volume", volume_name(admin, volume.part.group_id))];
         if let Some((_, base)) = volume.base().and_then(|base| state.snapshot(base.snapshot)) {
@@ -240,7 +240,7 @@ fn snapshots(admin: &Admin, members: &[VolumeGroup]) {
 
 fn trash(admin: &Admin, members: &[VolumeGroup]) {
     let state = admin.cluster.state();
-    let replicas = members.iter().map(|member| member.group().replica());
+    let replicas = members.iter().map(|member| member.replica());
     let kept = replicas.filter(|replica| {
         state.volume_of_group(replica.group_id()).is_some_and(|volume| volume.trashed.is_some())
     });
@@ -255,7 +255,7 @@ fn service(admin: &Admin, volume: &str, member: &VolumeGroup) {
     if let reads @ 1.. = member.reads_answered() {
         counter!("ballast_replica_reads_total", &labels).absolute(reads);
     }
-    let led = state.volume_of_group(group.replica().group_id());
+    let led = state.volume_of_group(group.id());
     let Some(led) = led.filter(|_| admin.groups.is_followed(group)) else { return };
     // A group that sleeps does not notice that a node has gone.
     let there = group.caught_up().into_iter().filter_map(|id| state.replica(id));
@@ -270,7 +270,7 @@ fn peer_name(admin: &Admin, node: NodeId) -> String {
 
 /// Sets a volume's size and usage, and the progress of resyncs to its other replicas.
 fn space(admin: &Admin, volume: &str, member: &VolumeGroup) {
-    let replica = member.group().replica();
+    let replica = member.replica();
     let labels = [("volume", volume.to_owned())];
     if !member.state().snapshots().has_ended() {
         gauge!("ballast_volume_size_bytes", &labels).set(member.state().size() as f64);

@@ -16,8 +16,7 @@ use std::time::Duration;
 use ballast_block::{DiskClass, GroupId, NodeId, NodeShard, ReplicaId, ShardId};
 use ballast_cluster::backups::calendar::time_zone;
 use ballast_cluster::health::{Observation, WatchV1};
-use ballast_cluster::pools::PoolCommand;
-use ballast_cluster::{ClusterState, Command, InTheWay, PoolState};
+use ballast_cluster::{ClusterState, InTheWay, PoolState};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::pool::{Pool, RecoveryReport};
@@ -164,13 +163,10 @@ impl Admin {
     pub async fn report_failure(&self) {
         self.stopping.send_replace(true);
         let id = self.links.identity().pool;
-        let space = self.cluster.state().pool(id).map(|pool| pool.space);
-        let Some(space) = space else { return };
-        let failed =
-            Command::Pool(PoolCommand::Report { pool: id, space, state: PoolState::Failed });
+        let Some(pool) = self.cluster.state().pool(id).copied() else { return };
         tokio::select! {
             biased;
-            _ = self.cluster.propose(&failed) => {}
+            _ = self.cluster.report_pool(&pool, PoolState::Failed) => {}
             () = self.env.sleep(FAILURE_REPORT_MAX) => {}
         }
     }
@@ -185,10 +181,7 @@ impl Admin {
             of_shard.filter(|pool| pool.state == PoolState::Ok).copied().collect()
         };
         for pool in pools {
-            let (id, space) = (pool.id, pool.space);
-            let failed =
-                Command::Pool(PoolCommand::Report { pool: id, space, state: PoolState::Failed });
-            if self.cluster.propose(&failed).await.is_err() {
+            if self.cluster.report_pool(&pool, PoolState::Failed).await.is_err() {
                 return false;
             }
         }

@@ -57,9 +57,6 @@ impl Machine for ClusterMachine {
     /// The lost write may have given out ids and epochs, so the state skips some, as in a recovery.
     fn after_accepted_loss(&mut self) {
         let generation = self.state.generation() + 1;
-        self.state.apply(Command::Cluster(ClusterCommand::Recover {
-            generation,
-            lost: Default::default(),
-        }));
+        self.state.apply(ClusterCommand::Recover { generation, lost: Default::default() }.into());
     }
 }

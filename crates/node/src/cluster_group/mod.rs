@@ -12,8 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_block::VolumeId;
+use ballast_cluster::pools::PoolCommand;
 use ballast_cluster::volumes::VolumeCommand;
-use ballast_cluster::{ClusterState, Command, Reply};
+use ballast_cluster::{ClusterState, Command, Pool, PoolState, Reply};
 use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_raft_store::types::LogId;
@@ -123,6 +124,20 @@ impl ClusterGroup {
         let nothing = VolumeCommand::Delete { volume: VolumeId::from_bytes([0; 16]) };
         self.propose(&nothing.into()).await?;
         Ok(())
+    }
+
+    /// Proposes a command for a caller whose next round repeats it if it has had no effect.
+    pub(crate) async fn try_propose(&self, command: impl Into<Command>) {
+        let _ = self.propose(&command.into()).await;
+    }
+
+    /// Records the state of a pool, and leaves its space as it is on record.
+    pub(crate) async fn report_pool(
+        &self,
+        pool: &Pool,
+        state: PoolState,
+    ) -> Result<Reply, ProposeClusterError> {
+        self.propose(&PoolCommand::Report { pool: pool.id, space: pool.space, state }.into()).await
     }
 
     /// Gets `command` applied by the group, whichever node leads, and waits until it is known here

@@ -234,7 +234,7 @@ impl Groups {
     /// The other shards that may have a member of the group. A log that has lost entries names too
     /// few, or none, so the cluster's records or the configuration add to it.
     pub(crate) fn other_places(&self, group: &Group) -> Vec<NodeShard> {
-        let recorded = match group.replica().group_id() {
+        let recorded = match group.id() {
             GroupId::CLUSTER => self.cluster.members().ids().map(NodeId::first_shard).collect(),
             group_id => self.recorded_places(group_id),
         };

@@ -122,8 +122,7 @@ impl Groups {
             report.size = state.size();
             report.rewrite = member.progress().map(rewrite_report);
             report.key = keys::report(self, member);
-            let waits =
-                self.space.table().waits(member.group().replica().group_id(), self.env.now());
+            let waits = self.space.table().waits(member.group_id(), self.env.now());
             report.waits_ms = waits.as_millis() as u64;
             let writer = |writer: Writer| WriterV1 {
                 node: writer.node.0,

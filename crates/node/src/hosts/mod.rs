@@ -205,7 +205,7 @@ impl Hosts {
         let Some(term) = member.group().leading_term().filter(|_| !is_read) else {
             return member.execute(origin, operation).await;
         };
-        let key = (member.group().replica().group_id(), term, origin.attachment, origin.request);
+        let key = (member.group_id(), term, origin.attachment, origin.request);
         let _attempt = self.repeats.begin(key).await.ok_or(ExecuteError::Stopped)?;
         match member.has_applied(&origin) {
             true => Ok(OperationReply::Done),

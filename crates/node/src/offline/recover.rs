@@ -24,6 +24,7 @@ use ballast_raft_store::replica::{Health, Replica};
 use ballast_raft_store::salvage::SalvagedPool;
 use ballast_raft_store::types::{EntryPayload, LogId, Member, Membership};
 use ballast_volume::offline;
+use ballast_volume::raft::in_sync::is_majority;
 use ballast_volume::raft::machine::DecodeStateError;
 use openraft::storage::RaftLogStorage;
 use thiserror::Error;
@@ -150,17 +151,16 @@ impl Facts {
         }
     }
 
+    fn survives(&self, home: ShardId, members: &Membership, id: u64) -> bool {
+        members.get_node(&id).is_some_and(|member| self.is_left(home, ReplicaId(id), member))
+    }
+
     /// What becomes of a group with these members.
     fn fate(&self, home: ShardId, members: &Membership) -> Fate {
-        let left = |id: &u64| {
-            members.get_node(id).is_some_and(|member| self.is_left(home, ReplicaId(*id), member))
-        };
-        let has_majority =
-            |config: &BTreeSet<u64>| config.iter().filter(|id| left(id)).count() * 2 > config.len();
-        if members.get_joint_config().iter().all(has_majority) {
+        if is_majority(members, |id| self.survives(home, members, id)) {
             return Fate::HasMajority;
         }
-        let left = members.voter_ids().filter(left);
+        let left = members.voter_ids().filter(|&id| self.survives(home, members, id));
         let member = |id| (ReplicaId(id), *members.get_node(&id).expect("voters are members"));
         Fate::Recovered(left.map(member).collect())
     }
@@ -252,10 +252,7 @@ pub async fn plan(
     let generation = facts.state.generation() + 1;
     let mut after = facts.state.clone();
     if takes_cluster {
-        after.apply(Command::Cluster(ClusterCommand::Recover {
-            generation,
-            lost: facts.named.clone(),
-        }));
+        after.apply(ClusterCommand::Recover { generation, lost: facts.named.clone() }.into());
     }
     let replaced = after.nodes().filter(|node| node.replacing);
     let replacements = replaced.map(|node| (node.name.clone(), node.cluster_member())).collect();
@@ -367,12 +364,8 @@ async fn cluster_group(
     match &fate {
         // Naming pools that are already recorded as lost is no error.
         Fate::HasMajority if !facts.named.iter().all(is_abandoned) => {
-            let is_left = |id: &u64| {
-                members
-                    .get_node(id)
-                    .is_some_and(|member| facts.is_left(ShardId(0), ReplicaId(*id), member))
-            };
-            let left = members.voter_ids().filter(is_left).count();
+            let left =
+                members.voter_ids().filter(|&id| facts.survives(ShardId(0), &members, id)).count();
             return Err(RecoverError::ClusterHasMajority { left, voters });
         }
         Fate::Recovered(left) if lost.is_empty() && left.len() < all => {

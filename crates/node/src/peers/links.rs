@@ -224,10 +224,14 @@ impl Links {
 
     /// Bytes that wait in the longest queue to a peer.
     pub fn queued_bytes_max(&self) -> usize {
+        self.connections().iter().map(Connection::queued_bytes).max().unwrap_or(0)
+    }
+
+    /// Those that this shard has dialled, and then those that it has accepted.
+    fn connections(&self) -> Vec<Connection> {
         let (peers, accepted) = (self.peers.borrow(), self.accepted.borrow());
         let dialled = peers.values().flat_map(|peer| peer.connections.values());
-        let all = dialled.chain(accepted.iter());
-        all.map(|connection| connection.queued_bytes()).max().unwrap_or(0)
+        dialled.chain(accepted.iter()).cloned().collect()
     }
 
     /// Calls a peer, and waits at most `limit` for its reply.
@@ -391,9 +395,7 @@ impl Links {
     /// Whether a frame has recently arrived from that process of `peer`.
     pub(crate) fn hears(&self, peer: NodeShard, process: u64) -> bool {
         let now = self.env.now();
-        let (peers, accepted) = (self.peers.borrow(), self.accepted.borrow());
-        let dialled = peers.values().flat_map(|peer| peer.connections.values());
-        dialled.chain(accepted.iter()).any(|one| {
+        self.connections().iter().any(|one| {
             let is_heard = !one.is_closed() && now.since(one.last_heard()) < HEARD_WITHIN;
             is_heard && one.peer() == Some((peer, process))
         })
@@ -406,13 +408,8 @@ impl Links {
     }
 
     fn close_where(&self, is_meant: impl Fn(NodeShard, u64) -> bool) {
-        let (peers, accepted) = (self.peers.borrow(), self.accepted.borrow());
-        let dialled = peers.values().flat_map(|peer| peer.connections.values());
-        let all = dialled.chain(accepted.iter());
-        let meant =
-            all.filter(|one| one.peer().is_some_and(|(place, process)| is_meant(place, process)));
-        let meant: Vec<Connection> = meant.cloned().collect();
-        drop((peers, accepted));
+        let mut meant = self.connections();
+        meant.retain(|one| one.peer().is_some_and(|(place, process)| is_meant(place, process)));
         meant.iter().for_each(Connection::close);
     }
 

@@ -16,6 +16,7 @@ use ballast_raft_store::limits::CLEANER_STUCK_SECONDS;
 use ballast_raft_store::replica::{Health, Remains};
 use ballast_raft_store::types::LogId;
 use ballast_volume::raft::Group;
+use ballast_volume::raft::in_sync::is_majority;
 use bytes::Bytes;
 
 use super::refill::Refills;
@@ -50,7 +51,7 @@ impl Repair {
             for group in scan.groups(&self.groups) {
                 // It has the only copy of some entries, so an administrator decides on it.
                 if group.replica().has_diverged() {
-                    if group.replica().group_id() == ballast_block::GroupId::CLUSTER {
+                    if group.id() == ballast_block::GroupId::CLUSTER {
                         self.groups.refuse(CLUSTER_DIVERGED);
                     }
                     continue;
@@ -103,7 +104,7 @@ async fn repair_entries(
     let replica = group.replica();
     let (mut applied, mut ahead) = (None, None);
     let damaged = replica.damaged_entries();
-    if damaged.is_empty() || group.leading_term().is_none() {
+    if damaged.is_empty() || !group.leads() {
         group.set_unsendable(None);
     }
     for id in damaged.into_iter().take(ENTRIES_PER_ROUND) {
@@ -115,7 +116,7 @@ async fn repair_entries(
             }
             Err(Unfetched { are_all_heard, .. }) => {
                 // The damage does not block a follower, so it can wait for unreachable members.
-                if are_all_heard || group.leading_term().is_some() {
+                if are_all_heard || group.leads() {
                     applied = Some(id);
                 }
                 continue;
@@ -151,7 +152,7 @@ async fn abandon_entry(repair: &Repair, group: &Group, id: LogId) {
         tracing::warn!(replica = %replica.id(), %id, %error, "can't purge the log past a damaged entry");
         return;
     }
-    if group.leading_term().is_some() {
+    if group.leads() {
         group.set_unsendable(Some(id.index));
     }
     if group.purge_log(id).await {
@@ -206,12 +207,8 @@ async fn fetch(repair: &Repair, group: &Group, id: LogId) -> Result<Bytes, Unfet
     {
         return Ok(payload);
     }
-    let others_can_elect = group
-        .replica()
-        .last_membership()
-        .get_joint_config()
-        .iter()
-        .all(|voters| heard.iter().filter(|id| voters.contains(id)).count() * 2 > voters.len());
+    let others_can_elect =
+        is_majority(&group.replica().last_membership(), |id| heard.contains(&id));
     Err(Unfetched { are_all_heard, others_can_elect })
 }
 
@@ -239,7 +236,7 @@ async fn refill(repair: &Rc<Repair>, group: &Group, refills: &mut Refills) {
 /// Hands over if this replica leads a clone whose base is missing here. It was elected as a last
 /// resort, and serves no read; once another member has caught up from it, that one can.
 async fn leave_lead_without_base(repair: &Repair, group: &Group) {
-    if group.leading_term().is_some() && !group.replica().has_base() {
+    if group.leads() && !group.replica().has_base() {
         let heir = repair.groups.pass_lead_on(group).await;
         tracing::warn!(replica = %group.replica().id(), ?heir, "the leader of a clone lacks its base: transferring the leadership");
     }
@@ -257,7 +254,7 @@ async fn leave_lead_if_outvoted(repair: &Repair, group: &Group) {
 /// Hands over only once a request has failed for want of the key, or a key that is missing
 /// everywhere would keep the leads of idle volumes going round.
 async fn leave_lead_without_key(repair: &Repair, group: &Group) {
-    let Some(member) = repair.groups.volume_group(group.replica().group_id()) else { return };
+    let Some(member) = repair.groups.volume_group(group.id()) else { return };
     if let Some(key) = member.take_missed_key().filter(|key| repair.config.keys.find(key).is_none())
     {
         let (volume, heir) = (&member.founding().name, repair.groups.pass_lead_on(group).await);
@@ -304,7 +301,7 @@ async fn ask_for_newer_term(repair: &Rc<Repair>, group: &Group) {
 /// Asks `to` to hand over to `heir`. Returns whether `to` was the leader and agreed.
 async fn ask_to_hand_over(repair: &Repair, group: &Group, to: NodeShard, heir: NodeId) -> bool {
     let ask = MoveLeaderV1::new(heir, Some(group.replica().id()));
-    let moved = repair.groups.ask_to_move(group.replica().group_id(), to, ask, FETCH_MAX).await;
+    let moved = repair.groups.ask_to_move(group.id(), to, ask, FETCH_MAX).await;
     tracing::debug!(%to, ?moved, "asked to hand over");
     matches!(moved, Ok(Moved::To(_)))
 }

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::Feature;
+use ballast_cluster::Pool;
 use ballast_cluster::limits::SLOW_WRITE_MICROS;
 use ballast_cluster::pools::{Condition, DiskChange, PoolCommand};
-use ballast_cluster::{Command, Pool};
 
 use super::Upkeep;
 use crate::groups::Cover;
@@ -53,9 +53,7 @@ impl Upkeep {
             let class = self.admin.disk().class.filter(|&class| pool.disk.class != Some(class));
             let change = class.map(DiskChange::Class).or(found.map(DiskChange::Condition));
             if let Some(change) = change.or(self.new_replica_limit(&pool)) {
-                // A later round tries again.
-                let _ =
-                    self.cluster.propose(&Command::Pool(PoolCommand::Disk(pool.id, change))).await;
+                self.cluster.try_propose(PoolCommand::Disk(pool.id, change)).await;
             }
         }
     }

@@ -85,7 +85,7 @@ fn plan(upkeep: &Upkeep) -> Option<(Erased, Vec<Replica>)> {
 
 fn needs_no_plain_version(upkeep: &Upkeep, state: &ClusterState, replica: &Replica) -> bool {
     let member = upkeep.groups.volume_group(replica.group_id());
-    let member = member.filter(|member| member.group().replica().id() == replica.id());
+    let member = member.filter(|member| member.replica().id() == replica.id());
     let plain_until = member.and_then(|member| member.state().plain_until());
     plain_until.is_some_and(|sequence| !replica.may_keep_state_before(sequence))
         && !awaits_end_of_base(upkeep, state, replica)

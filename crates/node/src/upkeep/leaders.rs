@@ -45,7 +45,7 @@ impl Upkeep {
     /// The groups that are led here, those in use first.
     fn led(&self) -> Vec<Group> {
         let mut led = self.groups.all();
-        led.retain(|group| group.leading_term().is_some());
+        led.retain(|group| group.leads());
         led.sort_by_key(Group::is_asleep);
         led
     }
@@ -64,11 +64,11 @@ impl Upkeep {
     async fn shed_leads(&self, shed: &mut BTreeMap<GroupId, Instant>) {
         shed.retain(|_, at| self.env.now().since(*at) < SHED_PAUSE);
         let mut led = self.led();
-        led.retain(|group| !shed.contains_key(&group.replica().group_id()));
+        led.retain(|group| !shed.contains_key(&group.id()));
         self.hand_over_each(&led, |group| self.heir(group).filter(|&to| self.should_lead(to)))
             .await;
-        let given = led.iter().filter(|group| group.leading_term().is_none());
-        shed.extend(given.map(|group| (group.replica().group_id(), self.env.now())));
+        let given = led.iter().filter(|group| !group.leads());
+        shed.extend(given.map(|group| (group.id(), self.env.now())));
     }
 
     pub(crate) async fn run_leaders(self: Rc<Self>) {
@@ -86,7 +86,7 @@ impl Upkeep {
             for place in returns.note(self.env.now(), self.presences()) {
                 let all = self.groups.volume_groups().into_iter();
                 let theirs = all.filter(|member| self.owes(member, place));
-                owed.extend(theirs.map(|member| (member.group().replica().group_id(), place)));
+                owed.extend(theirs.map(|member| (member.group_id(), place)));
             }
             // A stall counts at once, because the cluster may be unable to record it.
             if self.should_lead(self.groups.place()) && !self.pool.is_stalled() {
@@ -133,8 +133,7 @@ impl Upkeep {
     }
 
     fn heir(&self, group: &Group) -> Option<NodeShard> {
-        let (mut heirs, member) =
-            (self.heirs(group), self.groups.volume_group(group.replica().group_id()));
+        let (mut heirs, member) = (self.heirs(group), self.groups.volume_group(group.id()));
         if heirs.iter().any(|&place| self.should_lead(place)) {
             heirs.retain(|&place| self.should_lead(place));
         }
@@ -147,13 +146,13 @@ impl Upkeep {
 
     fn preferred(&self, member: &VolumeGroup) -> Option<NodeId> {
         let state = self.cluster.state();
-        stops::preferred_leader(&state, state.volume_of_group(member.group().replica().group_id())?)
+        stops::preferred_leader(&state, state.volume_of_group(member.group_id())?)
     }
 
     /// The node that serves the volume's writer, if the leader is to be there.
     fn followed_writer(&self, member: &VolumeGroup) -> Option<NodeId> {
         let state = self.cluster.state();
-        let volume = state.volume_of_group(member.group().replica().group_id())?;
+        let volume = state.volume_of_group(member.group_id())?;
         let follows =
             self.config.leader_follows_writer && stops::chosen_leader(&state, volume).is_none();
         member.state().writer().filter(|_| follows).map(|writer| writer.node)
@@ -161,7 +160,7 @@ impl Upkeep {
 
     /// Whether the volume is led here instead of on `place`.
     fn owes(&self, member: &VolumeGroup, place: NodeShard) -> bool {
-        member.group().leading_term().is_some()
+        member.leads()
             && !self.groups.held_leads().has(member.group())
             && [self.followed_writer(member), self.preferred(member)].contains(&Some(place.node))
             && self.groups.other_members(member.group()).iter().any(|(other, _)| *other == place)

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::NodeId;
+use ballast_cluster::ClusterState;
 use ballast_cluster::nodes::Maintenance;
 use ballast_cluster::stops::StopCommand;
-use ballast_cluster::{ClusterState, Command};
 use ballast_env::clock::Instant;
 
 use super::Upkeep;
@@ -25,8 +25,7 @@ impl Upkeep {
                 _ => expiry.filter(|_| self.leads_cluster()),
             };
             if let Some(command) = due {
-                // The next round tries again.
-                let _ = self.cluster.propose(&Command::Stop(command)).await;
+                self.cluster.try_propose(command).await;
             }
         }
     }

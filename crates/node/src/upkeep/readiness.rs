@@ -103,9 +103,7 @@ impl Upkeep {
             self.config.nvme_listen.is_some() && self.env.now().since(self.opened) < PATHS_MAX;
         let all = self.groups.volume_groups();
         let mut written = all.iter().filter(|member| member.state().writer().is_some());
-        match may_come
-            && written.any(|member| !self.hosts.has_path(member.group().replica().group_id()))
-        {
+        match may_come && written.any(|member| !self.hosts.has_path(member.group_id())) {
             true => Err(NotInSync::Paths),
             false => Ok(()),
         }

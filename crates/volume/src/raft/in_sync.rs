@@ -12,7 +12,7 @@ use ballast_block::{NodeShard, ReplicaId};
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::Condition;
-use ballast_raft_store::types::Member;
+use ballast_raft_store::types::{Member, Membership};
 use openraft::async_runtime::WatchReceiver;
 
 use super::Group;
@@ -30,6 +30,12 @@ const NEAR_ENTRIES: u64 = 256;
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(2);
 
 const RECHECK: Duration = Duration::from_millis(10);
+
+/// Whether the voters that `counts` accepts are a majority, in each half of a joint membership.
+pub fn is_majority(members: &Membership, counts: impl Fn(u64) -> bool) -> bool {
+    let mut halves = members.get_joint_config().iter();
+    halves.all(|voters| voters.iter().filter(|&&id| counts(id)).count() > voters.len() / 2)
+}
 
 impl Group {
     /// Whether this replica holds all that it ever acknowledged and can read it.
@@ -54,12 +60,9 @@ impl Group {
         })
     }
 
-    /// Whether the voters that `counts` accepts are a majority, in each half of a joint membership.
     fn is_majority(&self, counts: impl Fn(ReplicaId, Option<Member>) -> bool) -> bool {
         self.with_membership(|members| {
-            let counts = |id: &&u64| counts(ReplicaId(**id), members.get_node(id).copied());
-            let mut halves = members.get_joint_config().iter();
-            halves.all(|voters| voters.iter().filter(counts).count() > voters.len() / 2)
+            is_majority(members, |id| counts(ReplicaId(id), members.get_node(&id).copied()))
         })
     }
 

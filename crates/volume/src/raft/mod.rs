@@ -219,6 +219,10 @@ impl Group {
         Ok(group)
     }
 
+    pub fn id(&self) -> GroupId {
+        self.inner.replica.group_id()
+    }
+
     pub fn env(&self) -> &Env {
         &self.inner.env
     }
@@ -371,6 +375,10 @@ impl Group {
     pub fn leading_term(&self) -> Option<u64> {
         let metrics = self.inner.raft.metrics();
         read_gate::leading_term(&metrics.borrow_watched())
+    }
+
+    pub fn leads(&self) -> bool {
+        self.leading_term().is_some()
     }
 
     /// Whether this replica's last vote was for itself, as that of a leader is.

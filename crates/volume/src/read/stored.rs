@@ -86,7 +86,7 @@ impl VolumeContext {
                 done = &mut work => return Ok(done),
                 () = group.replica().disk_stalling() => {}
             }
-            if group.leading_term().is_none() && group.has_other_voters() {
+            if !group.leads() && group.has_other_voters() {
                 return Err(self.redirect());
             }
         }

@@ -82,7 +82,7 @@ pub(crate) async fn run(volume: &VolumeContext, writes: &WritePath) {
         return;
     }
     let (_running, group) = (Running(progress), &volume.group);
-    let next = || volume.state().rewrites().running().filter(|_| group.leading_term().is_some());
+    let next = || volume.state().rewrites().running().filter(|_| group.leads());
     while let Some(rewrite) = next() {
         let known = progress.get().filter(|known| known.number == rewrite.number);
         let new = Progress { number: rewrite.number, ..Progress::default() };

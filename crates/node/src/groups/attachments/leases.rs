@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ballast_block::{Epoch, GroupId, NodeShard, VolumeId};
 use ballast_cluster::leases::LeaseCommand;
-use ballast_cluster::{ClusterState, Command, Lease, LeaseMode, Reply, Volume};
+use ballast_cluster::{ClusterState, Lease, LeaseMode, Reply, Volume};
 use ballast_raft_store::replica::rewinds;
 use ballast_raft_store::types::Member;
 use ballast_volume::state::command::{DetachV1, GrantV1, ResizeV1, SetLeasesV1, VolumeCommand};
@@ -66,7 +66,7 @@ impl LeaderCall for CommitLeasesV1 {
         }
         catch_up_or_hand_over(groups, member, self).await?;
         if self.cluster_revision > 0 {
-            groups.trigger(member.group().replica().group_id());
+            groups.trigger(member.group_id());
         }
         groups.commit_leases_and_size(member).await?;
         let lease = Epoch::new(self.epoch);
@@ -120,7 +120,7 @@ impl Groups {
         member: &VolumeGroup,
     ) -> Result<(), Redirect> {
         self.end_leases_after_rewind(member).await?;
-        let id = member.group().replica().group_id();
+        let id = member.group_id();
         let known = self.cluster.state().volume_of_group(id).cloned();
         let Some(volume) = known else { return Ok(()) };
         if member.state().size() < volume.size_bytes {
@@ -145,7 +145,7 @@ impl Groups {
         let group = member.group();
         let is_due = || group.leading_term().filter(|&term| member.awaits_end_of_leases(term));
         let Some(term) = is_due() else { return Ok(()) };
-        let known = self.cluster.state().volume_of_group(group.replica().group_id()).cloned();
+        let known = self.cluster.state().volume_of_group(group.id()).cloned();
         let mut volume = known.ok_or(Redirect::Unavailable)?;
         let mut is_current = volume.is_filled_by_job();
         while !is_current {
@@ -158,13 +158,9 @@ impl Groups {
             // Without a lease, the release only proves that this copy of the record is current.
             let host = volume.leases.first().map_or_default(|lease| lease.host.clone());
             let seen_revision = Some(volume.lease_revision);
-            let release = Command::Lease(LeaseCommand::Release {
-                volume: volume.id,
-                host,
-                epoch: None,
-                seen_revision,
-            });
-            let Ok(Reply::Volume(after)) = self.cluster.propose(&release).await else {
+            let release =
+                LeaseCommand::Release { volume: volume.id, host, epoch: None, seen_revision };
+            let Ok(Reply::Volume(after)) = self.cluster.propose(&release.into()).await else {
                 return Err(Redirect::Unavailable);
             };
             is_current = after.leases.is_empty();
@@ -197,7 +193,7 @@ impl Groups {
         member: &VolumeGroup,
         epoch: Epoch,
     ) -> Result<bool, Redirect> {
-        let id = member.group().replica().group_id();
+        let id = member.group_id();
         if member.state().leases().grant(epoch).is_some() {
             return Ok(true);
         }
@@ -216,7 +212,7 @@ async fn catch_up_or_hand_over(
     member: &VolumeGroup,
     ask: CommitLeasesV1,
 ) -> Result<(), Redirect> {
-    let group_id = member.group().replica().group_id();
+    let group_id = member.group_id();
     let is_known = |state: &ClusterState| {
         state.revision() >= ask.cluster_revision
             && state.volume_of_group(group_id).is_none_or(|known| {
@@ -256,13 +252,9 @@ async fn release_revived(
     revived.retain(|lease| member.state().leases().grant(lease.epoch).is_none());
     let Some(Lease { host, epoch, .. }) = revived.pop() else { return Ok(()) };
     tracing::warn!(volume = volume.name, host, %epoch, "releasing a lease that a recovery has revived");
-    let release = Command::Lease(LeaseCommand::Release {
-        volume: volume.id,
-        host,
-        epoch: Some(epoch),
-        seen_revision: None,
-    });
-    let _ = groups.cluster.propose(&release).await;
+    let release =
+        LeaseCommand::Release { volume: volume.id, host, epoch: Some(epoch), seen_revision: None };
+    groups.cluster.try_propose(release).await;
     // The caller tries again, and then finds this lease gone.
     Err(Redirect::Unavailable)
 }

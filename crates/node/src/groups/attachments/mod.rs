@@ -135,7 +135,7 @@ async fn admit(
     if let Some(writer) = writer
         && writer.attachment.0 != attachment
         && (lease.is_none() || ask.spares_living)
-        && groups.is_alive_at_its_node(member.group().replica().group_id(), writer).await
+        && groups.is_alive_at_its_node(member.group_id(), writer).await
     {
         return Ok(AttachOutcome::Held(writer.node));
     }
@@ -152,7 +152,7 @@ async fn admit(
         // The serving node asks again for as long as its host waits.
         Some(Refusal::RollingBack) => {
             if member.state().is_half_written() && !member.state().is_rolling_back() {
-                let group = member.group().replica().group_id();
+                let group = member.group_id();
                 tracing::warn!(%group, "a host waits for a volume that a standby's job has half written: roll it back to a snapshot");
             }
             Err(Redirect::Unavailable)
@@ -167,7 +167,7 @@ async fn admit(
 async fn move_leader_to_writer(groups: &Groups, member: &VolumeGroup, node: NodeId) {
     let is_wanted = {
         let state = groups.cluster.state();
-        let volume = state.volume_of_group(member.group().replica().group_id());
+        let volume = state.volume_of_group(member.group_id());
         let chosen = volume.and_then(|volume| stops::chosen_leader(&state, volume));
         let is_troubled = volume.is_some_and(|volume| {
             pools::is_troubled(&state, node.at(state.shard_for(node, &volume.part)))

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use ballast_block::{NodeShard, ReplicaId};
 use ballast_raft_store::types::{log_id, term_of};
 use ballast_volume::raft::Group;
+use ballast_volume::raft::in_sync::is_majority;
 use futures_util::future::join_all;
 
 use crate::groups::Groups;
@@ -60,7 +61,7 @@ pub(crate) async fn tell_end(groups: &Groups, group: &Group, suspect: ReplicaId)
     }
     let message = LogEndV1 { term, entry_term: term_of(&last), entry_index: last.index };
     let told = members.iter().map(async |(node, to, connection)| {
-        let frame = message.frame(Callee::replica(*node, group.replica().group_id(), *to));
+        let frame = message.frame(Callee::replica(*node, group.id(), *to));
         let answer = connection.call(&groups.env, frame, ANSWER_MAX).await;
         let votes = votes(*to, &answer);
         (to.0, votes || answer.is_ok(), votes)
@@ -71,10 +72,7 @@ pub(crate) async fn tell_end(groups: &Groups, group: &Group, suspect: ReplicaId)
     let vote: BTreeSet<u64> = vote.chain([own]).collect();
     let members = group.replica().last_membership();
     told.iter().any(|&(id, has_heard, _)| id == suspect.0 && has_heard)
-        && members
-            .get_joint_config()
-            .iter()
-            .all(|voters| voters.intersection(&vote).count() * 2 > voters.len())
+        && is_majority(&members, |id| vote.contains(&id))
 }
 
 /// Whether the member will now vote for a candidate whose log reaches that end.

@@ -57,7 +57,7 @@ pub(crate) struct HeldLeads(RefCell<BTreeMap<GroupId, u64>>);
 
 impl HeldLeads {
     pub(crate) fn has(&self, group: &Group) -> bool {
-        let held = self.0.borrow().get(&group.replica().group_id()).copied();
+        let held = self.0.borrow().get(&group.id()).copied();
         held.is_some() && held == group.leading_term()
     }
 
@@ -158,7 +158,7 @@ impl Groups {
         node: NodeId,
     ) -> Result<Moved, Redirect> {
         let group = self.group(group_id).ok_or(Redirect::Unavailable)?;
-        if group.leading_term().is_none() {
+        if !group.leads() {
             return Err(Redirect::NotLeader(group.leader()));
         }
         if node == self.config.node {
@@ -178,7 +178,7 @@ impl Groups {
         }
         let (to, suspect) =
             (NodeId(ask.node), (ask.suspect != 0).then_some(ReplicaId(ask.suspect)));
-        let led = self.group(group_id).filter(|group| group.leading_term().is_some());
+        let led = self.group(group_id).filter(|group| group.leads());
         let Some((group, suspect)) = led.zip(suspect) else {
             return self.move_leader_here(group_id, to).await;
         };

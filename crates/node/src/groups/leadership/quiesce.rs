@@ -198,7 +198,7 @@ pub(super) async fn put_to_sleep(groups: &Groups, group: &Group, since: Instant)
     // The leader is silent meanwhile, and its lease must outlast that.
     let patience = election_min.saturating_sub(heartbeat);
     let ask = async |&(node, to): &(NodeShard, ReplicaId)| {
-        let callee = Callee::replica(node, group.replica().group_id(), to).asked_by(own);
+        let callee = Callee::replica(node, group.id(), to).asked_by(own);
         let answer = groups.links.ask(callee, &SleepV1 { term, last }, patience).await;
         if !answer.unwrap_or(false) {
             group.wake();

@@ -18,7 +18,7 @@ use std::time::Duration;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{Feature, GroupId, ReplicaId, SnapshotId};
 use ballast_cluster::replicas::{ReplicaCommand, Step};
-use ballast_cluster::{Command, Replica, ReplicaState, SnapshotContent, Volume, VolumePhase};
+use ballast_cluster::{Replica, ReplicaState, SnapshotContent, Volume, VolumePhase};
 use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::pool::{Base, PoolFailure, ReplicaDescriptor};
@@ -90,7 +90,7 @@ pub(crate) async fn form(groups: &Groups, own: &Replica) {
         timeout(&groups.env, ELECTION_MAX, applied.wait_for(Option::is_some)).await;
     } else {
         let is_clone = group.replica().descriptor().base.is_some();
-        let leads_instead = is_clone && first.is_some() && group.leading_term().is_some();
+        let leads_instead = is_clone && first.is_some() && group.leads();
         if !leads_instead && group.uptime() < STRAGGLER_MAX {
             return;
         }
@@ -98,10 +98,7 @@ pub(crate) async fn form(groups: &Groups, own: &Replica) {
     if group.applied_id().is_some()
         && timeout(&groups.env, ELECTION_MAX, keys::has_first(groups, group_id)).await == Some(true)
     {
-        let _ = groups
-            .cluster
-            .propose(&Command::Replica(ReplicaCommand::GroupFormed { group_id }))
-            .await;
+        groups.cluster.try_propose(ReplicaCommand::GroupFormed { group_id }).await;
     }
 }
 
@@ -204,9 +201,8 @@ impl Groups {
             }
             let nodes = Vec::from_iter(self.cluster.state().nodes().map(|node| node.id));
             let absent = nodes.into_iter().filter(|&node| !self.links.reaches(node)).collect();
-            // A later round tries again.
             let command = volume.change_command(Step::NotCreated { replica, absent });
-            let _ = self.cluster.propose(&command).await;
+            self.cluster.try_propose(command).await;
         }
     }
 }

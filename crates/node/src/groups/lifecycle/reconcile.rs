@@ -276,7 +276,7 @@ fn groups_with_predecessors(groups: &Groups) -> BTreeSet<GroupId> {
 fn is_in_line(groups: &Groups, replica: &Replica, volume: &Volume) -> bool {
     let has_all = |member: &VolumeGroup| {
         let state = member.state();
-        member.group().replica().id() == replica.id
+        member.replica().id() == replica.id
             && state.size() >= volume.size_bytes
             && state.leases().revision() >= volume.lease_revision
             && !member.group().leading_term().is_some_and(|term| member.awaits_end_of_leases(term))
@@ -308,10 +308,7 @@ async fn report_pool(groups: &Rc<Groups>) {
         state.pool(pool).filter(|known| known.space.worth_reporting(&now)).map(|known| known.state)
     };
     if let Some(state) = worth {
-        let _ = groups
-            .cluster
-            .propose(&Command::Pool(PoolCommand::Report { pool, space: now, state }))
-            .await;
+        groups.cluster.try_propose(PoolCommand::Report { pool, space: now, state }).await;
     }
 }
 
@@ -329,10 +326,7 @@ async fn create(
     };
     match made.await {
         Ok(()) => {
-            let _ = groups
-                .cluster
-                .propose(&Command::Replica(ReplicaCommand::Ready { replica: replica.id }))
-                .await;
+            groups.cluster.try_propose(ReplicaCommand::Ready { replica: replica.id }).await;
             // The first election may come before this round has ended, and needs the vote.
             let known = groups.cluster.state().replica(replica.id).map(|record| record.state);
             if known == Some(ReplicaState::Ready)
@@ -359,7 +353,7 @@ async fn note_not_created(groups: &Groups, replica: &Replica, volume: &Volume, r
         && volume.part.changes.cancelled.is_none()
         && groups.cluster.state().level().has(cancel.feature())
     {
-        let _ = groups.cluster.propose(&volume.change_command(cancel)).await;
+        groups.cluster.try_propose(volume.change_command(cancel)).await;
     }
 }
 
@@ -391,7 +385,7 @@ async fn reconcile_replica(groups: &Rc<Groups>, replica: &Replica, volume: &Volu
 /// Stops the volume's running member if `replica` has replaced it.
 async fn stop_others(groups: &Rc<Groups>, replica: &Replica) {
     let running = groups.volume_group(replica.group_id);
-    if running.is_some_and(|member| member.group().replica().id() < replica.id) {
+    if running.is_some_and(|member| member.replica().id() < replica.id) {
         groups.stop_member(replica.group_id).await;
     }
 }
@@ -399,9 +393,9 @@ async fn stop_others(groups: &Rc<Groups>, replica: &Replica) {
 /// On the leader: copies the volume's size and leases into its own log, by which writes are
 /// checked.
 async fn update_led_group(groups: &Rc<Groups>, volume: &Volume) {
-    let member = groups.volume_group(volume.part.group_id);
-    let leads = |member: &VolumeGroup| member.group().leading_term().is_some();
-    let Some(member) = member.filter(leads) else { return };
+    let Some(member) = groups.volume_group(volume.part.group_id).filter(VolumeGroup::leads) else {
+        return;
+    };
     // A group that commits nothing must not keep the other volumes waiting.
     if let Some(Err(error)) =
         timeout(&groups.env, ROUND_MAX, groups.commit_leases_and_size(&member)).await
@@ -434,10 +428,7 @@ async fn remove(groups: &Rc<Groups>, replica: &Replica) {
     if groups.pool.failure().borrow().is_some() {
         return;
     }
-    let _ = groups
-        .cluster
-        .propose(&Command::Replica(ReplicaCommand::Removed { replica: replica.id }))
-        .await;
+    groups.cluster.try_propose(ReplicaCommand::Removed { replica: replica.id }).await;
 }
 
 #[cfg(test)]

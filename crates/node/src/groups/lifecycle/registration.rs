@@ -338,9 +338,8 @@ impl Groups {
     pub(crate) fn declare_lost(self: &Rc<Self>, pool: &Pool) {
         let (cluster, pool) = (self.cluster.clone(), *pool);
         self.env.spawn(async move {
-            let (id, space) = (pool.id, pool.space);
-            let lost = Command::Pool(PoolCommand::Report { pool: id, space, state: PoolState::Lost });
-            match cluster.propose(&lost).await {
+            let id = pool.id;
+match cluster.report_pool(&pool, PoolState::Lost).await {
                 Ok(_) => {
                     tracing::error!(pool = %id, node = %pool.node, "the pool was rolled back, and is declared lost")
                 }

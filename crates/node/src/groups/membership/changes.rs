@@ -155,7 +155,7 @@ pub(in crate::groups) fn limit_space(state: &ClusterState, own: &Replica) {
 
 /// On a new replica: cancels its change if its pool has no space for it.
 pub(super) async fn cancel_if_full(groups: &Groups, member: &VolumeGroup) {
-    let own = member.group().replica();
+    let own = member.replica();
     let cancel = {
         let state = groups.cluster.state();
         let joined = state.volume_of_group(own.group_id()).filter(|volume| {

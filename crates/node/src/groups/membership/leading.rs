@@ -119,7 +119,7 @@ impl<'a> Leading<'a> {
     /// Logs a failure, and returns whether the step was taken.
     fn log<T>(&self, what: &str, outcome: Result<T, impl std::fmt::Display>) -> bool {
         if let Err(error) = &outcome {
-            let group_id = self.group.replica().group_id();
+            let group_id = self.group.id();
             tracing::warn!(family = %group_id, %error, "the leader can't {what}; retrying");
         }
         outcome.is_ok()

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use ballast_block::{GroupId, Level, ReplicaId};
 use ballast_cluster::replicas::ReplicaCommand;
-use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Reply, Volume, VolumePhase};
+use ballast_cluster::{ClusterState, Replica, ReplicaState, Reply, Volume, VolumePhase};
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::types::{Member, Membership};
@@ -93,14 +93,14 @@ async fn round(
     };
     let mut led = Vec::new();
     for member in due {
-        let (group, id) = (member.group(), member.group().replica().group_id());
+        let (group, id) = (member.group(), member.group_id());
         let Some(work) = Work::of(&groups.cluster.state(), group) else { continue };
         limit_space(&groups.cluster.state(), group.replica());
         is_changing |= work.is_changing;
         if work.is_unsettled || work.lacks_replica {
             queue.keep(id);
         }
-        if group.leading_term().is_some() {
+        if group.leads() {
             led.push((member, work));
         } else if work.is_unsettled {
             timeout(env, STEP_MAX, cancel_if_full(groups, &member)).await;
@@ -133,8 +133,7 @@ struct Work {
 
 impl Work {
     fn of(state: &ClusterState, group: &Group) -> Option<Self> {
-        let (volume, members) =
-            (state.volume_of_group(group.replica().group_id())?, members_of(group));
+        let (volume, members) = (state.volume_of_group(group.id())?, members_of(group));
         let left = state
             .replicas_of(volume.part.group_id)
             .filter(|replica| replica.state != ReplicaState::Lost);
@@ -157,7 +156,7 @@ async fn lead_volume(groups: &Groups, member: &VolumeGroup) {
         return leading.leave_joint().await;
     }
     let state = &groups.cluster.state().clone();
-    let Some(volume) = state.volume_of_group(member.group().replica().group_id()) else { return };
+    let Some(volume) = state.volume_of_group(member.group_id()) else { return };
     // An older copy of the state may list replicas that have left, and are being deleted (hazard
     // **stale-switch**).
     if volume.lease_revision < member.state().leases().revision()
@@ -191,7 +190,7 @@ fn dropped_learners(state: &ClusterState, volume: &Volume, members: &Members) ->
 /// After a recovery a group may have fewer members than its volume needs. Reports the survivors to
 /// the cluster, which then places new replicas. Returns whether a report was due.
 async fn tell_who_is_left(groups: &Groups, group: &Group) -> bool {
-    let group_id = group.replica().group_id();
+    let group_id = group.id();
     let Members { voters, is_joint, .. } = members_of(group);
     // Count only voters: a learner that is lost before it has caught up holds nothing.
     let members = {
@@ -208,11 +207,7 @@ async fn tell_who_is_left(groups: &Groups, group: &Group) -> bool {
         return true;
     }
     tracing::warn!(family = %group_id, ?members, "reporting the volume's surviving replicas to the cluster");
-    match groups
-        .cluster
-        .propose(&Command::Replica(ReplicaCommand::Left { group_id, members }))
-        .await
-    {
+    match groups.cluster.propose(&ReplicaCommand::Left { group_id, members }.into()).await {
         Ok(Reply::Refused(refusal)) => {
             tracing::error!(family = %group_id, %refusal, "the cluster refused to add replicas to the volume")
         }
@@ -291,7 +286,7 @@ async fn repair(leading: &Leading<'_>, wanted: BTreeMap<u64, Member>) {
     if is_outdated(&wanted, &known) {
         return;
     }
-    let (group_id, caught_up) = (leading.group.replica().group_id(), leading.group.caught_up());
+    let (group_id, caught_up) = (leading.group.id(), leading.group.caught_up());
     if let Some((&next, &member)) = wanted.iter().find(|(id, _)| !known.contains_key(id)) {
         tracing::warn!(family = %group_id, replica = next, "a replacement joins as a learner");
         return leading.add_learners(BTreeMap::from([(next, member)])).await;

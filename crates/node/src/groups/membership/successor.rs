@@ -50,7 +50,7 @@ impl Groups {
 
     /// Asks for a successor of a replica whose vote may be lost.
     pub(crate) async fn replace_voteless(&self, group: &Group) {
-        let (group_id, replica) = (group.replica().group_id(), group.replica().id());
+        let (group_id, replica) = (group.id(), group.replica().id());
         if group_id == GroupId::CLUSTER {
             tracing::error!(%replica, "the vote of the cluster group's replica may be lost: it takes no \
                 part any more; abandon this pool with `ballastctl pool replace`");

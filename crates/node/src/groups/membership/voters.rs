@@ -41,7 +41,7 @@ impl Voters {
     /// Takes the next step, if this member leads and one is due. Returns whether it tried.
     pub(super) async fn step(&mut self, groups: &Groups, group: &Group) -> bool {
         let (members, before) = (group.replica().last_membership(), std::mem::take(self));
-        if group.leading_term().is_none() {
+        if !group.leads() {
             return false;
         }
         let caught_up = group.caught_up();

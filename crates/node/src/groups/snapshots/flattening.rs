@@ -11,9 +11,7 @@ use ballast_block::limits::{BASES_MAX, CLONE_DEPTH_MAX};
 use ballast_block::{GroupId, NodeId, Sequence};
 use ballast_cluster::limits::{REWRITE_POOL_PERCENT_MAX, SNAPSHOT_POOL_PERCENT_MAX};
 use ballast_cluster::snapshots::SnapshotCommand;
-use ballast_cluster::{
-    ClusterState, Command, FlattenVolume, Snapshot, Source, Volume, VolumePhase,
-};
+use ballast_cluster::{ClusterState, FlattenVolume, Snapshot, Source, Volume, VolumePhase};
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::Goal;
 use ballast_volume::volume_group::VolumeGroup;
@@ -164,8 +162,7 @@ async fn free_base(groups: &Groups, member: &VolumeGroup, clone: &Volume, counte
 
 /// A clone that is led here, and that a flatten could begin on now.
 fn candidate(groups: &Groups, id: GroupId) -> Option<(VolumeGroup, Volume)> {
-    let member =
-        groups.volume_group(id).filter(|member| member.group().leading_term().is_some())?;
+    let member = groups.volume_group(id).filter(VolumeGroup::leads)?;
     let state = groups.cluster.state();
     let clone = state.volume_of_group(id).filter(|clone| {
         clone.is_live()
@@ -185,7 +182,7 @@ fn deleted_base<'a>(state: &'a ClusterState, clone: &Volume) -> Option<(&'a Volu
 fn kept_for(groups: &Groups, state: &ClusterState, clone: &Volume) -> u64 {
     let Some((source, base)) = deleted_base(state, clone) else { return 0 };
     let Some(member) = groups.volume_group(source.part.group_id) else { return 0 };
-    let charged = member.group().replica().snapshot_bytes().get(&base.id).copied().unwrap_or(0);
+    let charged = member.replica().snapshot_bytes().get(&base.id).copied().unwrap_or(0);
     // What an older snapshot shows passes to that one.
     let older = source
         .snapshots
@@ -214,7 +211,7 @@ async fn count(
     most: u64,
     last: &mut Counted,
 ) -> Option<u64> {
-    let (replica, began) = (member.group().replica(), groups.env.now());
+    let (replica, began) = (member.replica(), groups.env.now());
     let now_at = Some((replica.applied_sequence(), most));
     if began < last.again_at || last.too_large_at == now_at {
         return None;
@@ -247,7 +244,7 @@ async fn flatten_if_room(
         let room = check_room_beside(&state, clone, (adds_bytes, percent), &beside, &absent, "");
         adds_bytes == 0 || room.is_ok()
     };
-    if has_room && member.group().leading_term().is_some() {
+    if has_room && member.leads() {
         tracing::info!(
             volume = clone.name,
             depth = clone.depth(),
@@ -255,11 +252,7 @@ async fn flatten_if_room(
             "flattening a clone"
         );
         let flatten = FlattenVolume { volume: clone.id, skip_damaged: false, adds_bytes };
-        // The next round finds the clone again if this fails.
-        let _ = groups
-            .cluster
-            .propose(&Command::Snapshot(SnapshotCommand::FlattenVolume(flatten)))
-            .await;
+        groups.cluster.try_propose(SnapshotCommand::FlattenVolume(flatten)).await;
     }
     has_room
 }

@@ -79,7 +79,7 @@ impl LeaderCall for PrepareHoldV1 {
     async fn answer(self, groups: &Groups, member: &VolumeGroup) -> Result<HoldReplyV1, Redirect> {
         let term = member.group().wake_and_pass_gate().await?;
         // A leader that is cut off from the cluster group would never hear of its cut.
-        let group_id = member.group().replica().group_id();
+        let group_id = member.group_id();
         groups.answer_as_leader(group_id, CommitLeasesV1::knowing(self.cluster_revision)).await?;
         let reserve = |id| groups.reservations.begin(&groups.env, group_id, id, term);
         let ticket = self.reserve_for.map_or(Some(0), reserve).ok_or(Redirect::Unavailable)?;
@@ -95,7 +95,7 @@ impl LeaderCall for HoldV1 {
 
 impl LeaderCall for EndHoldV1 {
     async fn answer(self, groups: &Groups, member: &VolumeGroup) -> Result<HoldReplyV1, Redirect> {
-        let group_id = member.group().replica().group_id();
+        let group_id = member.group_id();
         let held = match (self.snapshot.map(Id::snapshot), self.reservation) {
             (None, _) => None,
             (Some(snapshot), None) => hold::end_at_cut(member, self.ticket, snapshot).await,

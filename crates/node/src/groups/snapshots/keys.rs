@@ -64,10 +64,7 @@ pub(in crate::groups) async fn has_first(groups: &Groups, group_id: GroupId) -> 
     let known = groups.cluster.state().volume_of_group(group_id).cloned();
     let Some((member, volume)) = groups.volume_group(group_id).zip(known) else { return false };
     let has_key = || awaited(&volume, &member.state()).is_none();
-    if !has_key()
-        && member.group().leading_term().is_some()
-        && member.group().wake_and_pass_gate().await.is_ok()
-    {
+    if !has_key() && member.leads() && member.group().wake_and_pass_gate().await.is_ok() {
         // The next round tries again.
         let _ = commit(groups, &member, &volume).await;
     }

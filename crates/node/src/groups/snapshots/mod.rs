@@ -78,7 +78,7 @@ impl Controller for Snapshots {
             _ => return Requeue::Done,
         };
         let probe_at = next_probe.get_or_insert(now.after(PROBE_AFTER));
-        if member.group().leading_term().is_some() {
+        if member.leads() {
             return Box::pin(lead(groups, &member)).await;
         }
         if is_reported {
@@ -115,7 +115,7 @@ impl Controller for Rewrites {
         let Some(member) = self.0.volume_group(id).filter(is_rewriting) else {
             return Requeue::Done;
         };
-        if member.group().leading_term().is_some() {
+        if member.leads() {
             Box::pin(member.run_rewrites()).await;
         }
         Requeue::Within(POLL)
@@ -142,7 +142,7 @@ fn has_key_work(groups: &Groups, volume: &Volume, member: &VolumeGroup) -> bool 
 
 /// Takes one [`step`] on the leader, once no group of snapshots has reserved the volume.
 async fn lead(groups: &Groups, member: &VolumeGroup) -> Requeue {
-    let id = member.group().replica().group_id();
+    let id = member.group_id();
     // No await may come between this and the copy, which could then have a reserved cut.
     groups.reservations.until_free(id).await;
     let known = groups.cluster.state().volume_of_group(id).cloned();
@@ -171,7 +171,7 @@ async fn step(groups: &Groups, member: &VolumeGroup, volume: &Volume) -> Result<
     // Before the report of the snapshots, which lets clones be made again after a recovery.
     let forgotten = keys::forgotten(groups, volume, &member.state());
     if let Some(restore) = forgotten {
-        tell(groups, &restore).await?;
+        tell(groups, restore).await?;
     }
     // First, so that a flatten writes under the new key. A missing key holds up no snapshot.
     let keyed = keys::commit(groups, member, volume).await;
@@ -190,8 +190,7 @@ async fn commit_snapshots(
     if is_undone(volume, taken) {
         // The next entry would hide this, so the cluster must know it first.
         tracing::warn!(volume = volume.name, taken, "a recovery has undone changes of snapshots");
-        return tell(groups, &Command::Snapshot(SnapshotCommand::Doubt { volume: volume.id }))
-            .await;
+        return tell(groups, SnapshotCommand::Doubt { volume: volume.id }).await;
     }
     // A holder whose lease has ended must not attach again once the rollback is over, and no host
     // may write after the cut of a volume that is demoted or begins to follow.
@@ -200,14 +199,13 @@ async fn commit_snapshots(
         groups.commit_leases_and_size(member).await?;
     }
     // Before the entry, which frees the data of a headless volume.
-    let data_bytes = member.group().replica().used_bytes_max();
+    let data_bytes = member.replica().used_bytes_max();
     if taken < volume.snapshot_revision || groups.env.is_planted(PlantedBug::StaleCut) {
         member.control(VolumeCommand::SetSnapshots(open_snapshots(groups, volume))).await?;
     }
     let report = report(volume, &member.state(), data_bytes, groups.env.wall_ms());
     // Without a report, the group is ahead of this node's copy of the cluster's state.
-    tell(groups, &Command::Snapshot(SnapshotCommand::Applied(report.ok_or(Redirect::Unavailable)?)))
-        .await
+    tell(groups, SnapshotCommand::Applied(report.ok_or(Redirect::Unavailable)?)).await
 }
 
 /// Whether a recovery has taken the group back to the revision `taken`, unknown to the cluster.
@@ -223,7 +221,7 @@ pub(super) fn cut_at_once(
 ) -> Option<SetSnapshotsV1> {
     let (state, applied) = (groups.cluster.state(), member.state());
     let (volume, record) = state.snapshot(snapshot)?;
-    let is_ready = volume.part.group_id == member.group().replica().group_id()
+    let is_ready = volume.part.group_id == member.group_id()
         && record.phase == SnapshotPhase::Cutting
         && applied.snapshots().get(snapshot).is_none()
         && !is_undone(volume, applied.snapshots().revision())
@@ -234,8 +232,8 @@ pub(super) fn cut_at_once(
     is_ready.then(|| open_snapshots(groups, volume))
 }
 
-async fn tell(groups: &Groups, command: &Command) -> Result<(), Redirect> {
-    groups.cluster.propose(command).await.map(drop).map_err(|_| Redirect::Unavailable)
+async fn tell(groups: &Groups, command: impl Into<Command>) -> Result<(), Redirect> {
+    groups.cluster.propose(&command.into()).await.map(drop).map_err(|_| Redirect::Unavailable)
 }
 
 fn open_snapshots(groups: &Groups, volume: &Volume) -> SetSnapshotsV1 {

@@ -157,7 +157,7 @@ impl Groups {
         }
         let charge =
             |(id, bytes): (SnapshotId, u64)| ChargeV1 { snapshot: id.as_bytes().into(), bytes };
-        let charges = member.group().replica().snapshot_bytes().into_iter().map(charge).collect();
+        let charges = member.replica().snapshot_bytes().into_iter().map(charge).collect();
         Ok(SnapshotBytesV1 { charges })
     }
 }

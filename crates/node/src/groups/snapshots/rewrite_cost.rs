@@ -142,7 +142,7 @@ impl LeaderCall for CostAskV1 {
         let Some(from) = self.from else {
             let writer = member.state().writer().filter(|writer| writer.epoch.is_none());
             let Some(writer) = writer else { return Ok(CostV1::default()) };
-            let said = groups.ask_serving_node(member.group().replica().group_id(), writer).await;
+            let said = groups.ask_serving_node(member.group_id(), writer).await;
             let writer_node = said.is_alive.then_some(writer.node.0);
             return Ok(CostV1 { writer_node, writer_address: said.client, ..CostV1::default() });
         };

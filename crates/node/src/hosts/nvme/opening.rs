@@ -201,10 +201,7 @@ fn node_for_reader(hosts: &Hosts, association: &Association) -> Option<NodeId> {
 }
 
 fn leads(hosts: &Hosts, association: &Association) -> bool {
-    hosts
-        .groups
-        .group(association.target.group_id)
-        .is_some_and(|group| group.leading_term().is_some())
+    hosts.groups.group(association.target.group_id).is_some_and(|group| group.leads())
 }
 
 fn subscribe(hosts: &Hosts, association: &Association) -> Option<watch::Receiver<()>> {
