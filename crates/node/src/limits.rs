@@ -34,10 +34,6 @@ pub const PEER_QUEUE_BYTES_MAX: usize = 32 << 20;
 /// both directions of four links at their limit.
 pub const PEER_QUEUES_BYTES_MAX: usize = 8 * PEER_QUEUE_BYTES_MAX;
 
-/// Bytes of a peer's queue whose order is settled, so that many small frames share a system call. A
-/// frame of another group waits behind them.
-pub const PEER_ORDERED_BYTES: usize = 128 << 10;
-
 /// A peer frame, in bytes: one largest entry, or one AppendEntries message, with headers.
 pub const PEER_FRAME_BYTES_MAX: usize = 4 << 20;
 
@@ -72,14 +68,6 @@ pub(crate) const VOLUME_BLOCKS_MAX: u64 = VOLUME_BYTES_MAX / BLOCK_SIZE_U64;
 /// must fit one peer message however fragmented the range is.
 pub const STATUS_BYTES_MAX: u64 = 256 << 20;
 
-/// Minimum scrub rate, in bytes per second: too low for a disk or host to notice. A small pool
-/// finishes within its period even if its node is restarted often.
-pub const SCRUB_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
-
-/// Maximum background scrub rate, in bytes per second, however large the pool: a fraction of the
-/// slowest disk's throughput.
-pub const SCRUB_BYTES_PER_SECOND_MAX: u64 = 64 << 20;
-
 /// Unrepaired scrub findings that a pool remembers and rechecks. All findings are logged.
 pub const SCRUB_FINDINGS_MAX: usize = 1000;
 
@@ -109,15 +97,6 @@ pub const NVME_HANDSHAKE_SECONDS_MAX: u64 = 10;
 /// connection for longer.
 pub const NBD_HANDSHAKE_SECONDS_MAX: u64 = 60;
 
-/// How long opening an NBD export waits for the volume's leader before it fails with a message, in
-/// seconds. With Raft's default timing that is five times as long as an election or a start of all
-/// nodes; with slower timing the wait is [`NBD_OPEN_ELECTIONS`] elections. A client that does not
-/// retry must survive a failover, and one with other servers must get its refusal soon.
-pub const NBD_OPEN_SECONDS_MAX: u64 = 10;
-
-/// The same wait, in elections of the longest configured duration: two fail and one succeeds.
-pub const NBD_OPEN_ELECTIONS: u32 = 3;
-
 // A frame holds the largest AppendEntries message, or a cluster state that is sent whole.
 const _: () = assert!(APPEND_BYTES_MAX + (1 << 20) <= PEER_FRAME_BYTES_MAX);
 const _: () = assert!(CLUSTER_STATE_BYTES_MAX + (1 << 20) <= PEER_FRAME_BYTES_MAX);
@@ -135,6 +114,3 @@ pub const STREAM_UNANSWERED_BYTES_MAX: usize = 8 << 20;
 
 /// Payload of one resync page, in bytes. It must fit one frame together with its records.
 pub const RESYNC_PAGE_BYTES_MAX: usize = 1 << 20;
-
-/// Bytes that a host's connection moves before other tasks of its shard run: 100 to 300 us of CPU.
-pub const CONNECTION_QUANTUM_BYTES: usize = 256 << 10;

@@ -37,16 +37,11 @@ use crate::upkeep::Upkeep;
 const ACCEPTED_POLL: Duration = Duration::from_millis(100);
 
 /// A running node, or one shard of it. Clones share it.
+#[derive(Clone)]
 pub struct Node {
     modules: Rc<Modules>,
     /// The background tasks. No module holds them, so they end with the last clone.
     tasks: Rc<RefCell<Vec<OwnedTask>>>,
-}
-
-impl Clone for Node {
-    fn clone(&self) -> Self {
-        Self { modules: self.modules.clone(), tasks: self.tasks.clone() }
-    }
 }
 
 impl Node {
@@ -212,10 +207,6 @@ impl Node {
     /// Turns `Some` when the pool fails: the node must then end.
     pub fn failure(&self) -> watch::Receiver<Option<PoolFailed>> {
         self.modules.context.pool.failure()
-    }
-
-    pub fn nbd_addresses(&self) -> Vec<Address> {
-        self.modules.hosts.nbd_addresses()
     }
 
     pub fn identity(&self) -> Identity {

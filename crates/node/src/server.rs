@@ -205,7 +205,7 @@ impl Handler for Server {
         })
     }
 
-    fn link_up(&self, _peer: &Identity) {
+    fn link_up(&self) {
         if let Some(modules) = self.modules.upgrade() {
             modules.space.link_up();
         }

@@ -26,10 +26,6 @@ pub const BATCHING_BYTES_MAX: usize = 16 << 10;
 /// flight.
 pub const FLATTEN_RECENT_WRITES_MAX: usize = 1024;
 
-/// MiB of a volume that a rollback works on at a time. Somebody waits for it, so it writes as a
-/// busy host does; [`GROUP_INFLIGHT_BYTES_MAX`] bounds its payload.
-pub const ROLLBACK_WINDOWS_MAX: usize = 64;
-
 /// Data keys of one volume. Its snapshots keep old ones, and each rewrap logs them all.
 pub const DATA_KEYS_MAX: usize = 64;
 

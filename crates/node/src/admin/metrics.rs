@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
+use ballast_cluster::backups::{orphans, schedules, standby};
 use ballast_cluster::pools::Condition;
 use ballast_cluster::volumes::handle;
 use ballast_raft_store::replica::Health;
@@ -154,12 +155,23 @@ const GAUGES: [(&str, &str); 72] = [
     ),
 ];
 
+const BACKUP_GAUGES: [(&str, &str); 8] = [
+    ("ballast_backups_overdue", "Volumes that lack a backup which a schedule should have made."),
+    ("ballast_backups_damaged", "Backups of this cluster's volumes that may not be whole."),
+    ("ballast_restore_tests_failed", "Volumes whose last restore test has failed."),
+    ("ballast_schedules_failing", "Schedules whose last run has left a volume out."),
+    ("ballast_backup_jobs", "Backup, restore and other jobs that have not ended."),
+    ("ballast_standbys_behind", "Standbys whose data is too old, or that can't take a backup."),
+    ("ballast_series_taken_over", "Volumes whose backups stop because a standby was promoted."),
+    ("ballast_takeovers_waiting", "Volumes that were promoted by force, and have no backup since."),
+];
+
 /// Registers each metric's help text. Call once per process, after installing the recorder.
 pub fn describe_metrics() {
     for (name, text) in COUNTERS {
         describe_counter!(name, text);
     }
-    for (name, text) in GAUGES.into_iter().chain(super::backup_metrics::GAUGES) {
+    for (name, text) in GAUGES.into_iter().chain(BACKUP_GAUGES) {
         describe_gauge!(name, text);
     }
     for (name, text) in HISTOGRAMS {
@@ -187,7 +199,7 @@ impl Admin {
         if let Some(member) = self.cluster.group() {
             counter!("ballast_cluster_changes_total").absolute(self.cluster.state().revision());
             group(self, CLUSTER_GROUP, member);
-            super::backup_metrics::collect(self);
+            backups(self);
         }
         let volume_groups = self.groups.volume_groups();
         gauge!("ballast_replicas").set(volume_groups.len() as f64);
@@ -484,5 +496,30 @@ fn group(admin: &Admin, volume: &str, group: &Group) {
         let lag = last.saturating_sub(matched.map_or(0, |id| id.index));
         let labels = [("volume", volume.to_owned()), ("peer", peer)];
         gauge!("ballast_raft_follower_lag_entries", &labels).set(lag as f64);
+    }
+}
+
+/// These come from the cluster's state, so they need no worker.
+fn backups(admin: &Admin) {
+    let state = admin.cluster_state();
+    let series =
+        || state.volumes().filter(|volume| volume.is_live()).flat_map(|volume| volume.series());
+    let left = orphans::of_no_live_volume(&state).map(|series| series.2);
+    let failing =
+        state.backups().schedules().values().filter(|schedule| !schedule.problem.is_empty());
+    let counts = [
+        schedules::overdue(&state, admin.env.wall_ms()).len(),
+        series().chain(left).map(|series| series.found.damaged as usize).sum(),
+        series()
+            .filter(|series| series.test.as_ref().is_some_and(|test| !test.problem.is_empty()))
+            .count(),
+        failing.count(),
+        state.backups().open().count(),
+        standby::behind(&state, admin.env.wall_ms()).len(),
+        series().filter(|series| series.is_taken_over).count(),
+        standby::takeovers(&state).count(),
+    ];
+    for ((name, _), count) in BACKUP_GAUGES.into_iter().zip(counts) {
+        gauge!(name).set(count as f64);
     }
 }

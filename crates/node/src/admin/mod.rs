@@ -2,7 +2,6 @@
 //! and the control plane ask for these.
 
 mod accept_loss;
-mod backup_metrics;
 pub(crate) mod level;
 pub mod load;
 mod metrics;

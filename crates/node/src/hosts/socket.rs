@@ -17,7 +17,8 @@ use ballast_session::ReplyQueue;
 use bytes::Buf;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
-use crate::limits::CONNECTION_QUANTUM_BYTES;
+/// Bytes that a host's connection moves before other tasks of its shard run: 100 to 300 us of CPU.
+const CONNECTION_QUANTUM_BYTES: usize = 256 << 10;
 
 /// Pause after a failed accept, for example when file descriptors have run out.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

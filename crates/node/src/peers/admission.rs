@@ -16,7 +16,6 @@ use std::rc::Rc;
 use ballast_block::{Level, NodeShard, PoolId, ShardId};
 use ballast_cluster::nodes::{self, NodeError};
 use ballast_cluster::{ClusterState, Past, Pool, PoolState};
-use ballast_env::Env;
 
 use super::calls::{REPORT_TAG, tagged};
 use super::identity::{Identity, Refusal};
@@ -26,7 +25,6 @@ use super::wire::{Frame, Kind};
 const REMEDY: &str = "its replicas are lost; replace it: `ballastctl pool replace`";
 
 pub(crate) struct Admission {
-    env: Env,
     links: Rc<Links>,
     /// The newest start of each peer's pool that this process has seen (hazard **amnesia**).
     boots: RefCell<BTreeMap<NodeShard, (PoolId, u64, u64)>>,
@@ -40,9 +38,8 @@ pub(crate) struct Admission {
 
 impl Admission {
     pub(crate) fn new(links: Rc<Links>) -> Rc<Self> {
-        let env = links.env.clone();
         let (boots, superseded, copies, rolled_back) = Default::default();
-        Rc::new(Self { env, links, boots, superseded, copies, rolled_back })
+        Rc::new(Self { links, boots, superseded, copies, rolled_back })
     }
 
     /// Refuses a peer whose pool is not the one that the cluster knows, or was rolled back.
@@ -166,8 +163,8 @@ fn prove_copy(admission: &Rc<Admission>, later: Identity, earlier: u64) {
     else {
         return;
     };
-    let (weak, env) = (Rc::downgrade(admission), admission.env.clone());
-    admission.env.spawn(async move {
+    let (weak, env) = (Rc::downgrade(admission), admission.links.env.clone());
+    admission.links.env.spawn(async move {
         let ask = Frame::plain(Kind::Call, 0, tagged(REPORT_TAG, &[]));
         if connection.call(&env, ask, SILENCE_MAX).await.is_ok()
             && let Some(admission) = weak.upgrade()

@@ -253,7 +253,7 @@ impl Dialler {
         self.links.share_reach(self.to);
         if both {
             tracing::info!(node = %self.to, %address, "link up");
-            self.handler.link_up(&peer);
+            self.handler.link_up();
         }
     }
 

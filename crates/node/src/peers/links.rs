@@ -110,8 +110,8 @@ pub trait Handler: 'static {
         reply: Box<dyn Fn(Bytes)>,
     ) -> LocalBoxFuture<'static, Result<(), PeerError>>;
 
-    /// A link to `peer` came up (again).
-    fn link_up(&self, peer: &Identity);
+    /// A link came up (again).
+    fn link_up(&self);
 
     fn link_down(&self, peer: NodeShard);
 }
@@ -159,22 +159,20 @@ impl Links {
         channels: Rc<ShardChannels>,
         security: Arc<Security>,
     ) -> Rc<Self> {
-        let (peers, accepted) = (RefCell::default(), RefCell::default());
-        let identity = Cell::new(identity);
         Rc::new(Self {
             env,
-            identity,
+            identity: Cell::new(identity),
             buffers,
             queued: Rc::default(),
             channels,
             security,
-            peers,
+            peers: RefCell::default(),
             dialling: RefCell::default(),
             tried: Notify::new(),
             addresses: Addresses::default(),
             turned_away: RefCell::default(),
             met_other_creation: Cell::default(),
-            accepted,
+            accepted: RefCell::default(),
         })
     }
 

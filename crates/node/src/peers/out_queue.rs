@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io::IoSlice;
 use std::pin::Pin;
-use std::task::Poll;
+use std::task::{Poll, ready};
 
 use ballast_block::GroupId;
 use ballast_block::buffer::BufferPool;
@@ -15,7 +15,10 @@ use bytes::{Buf, Bytes};
 use tokio::io::AsyncWrite;
 
 use super::wire::{Frame, HEADER_BYTES};
-use crate::limits::PEER_ORDERED_BYTES;
+
+/// Bytes of a peer's queue whose order is settled, so that many small frames share a system call. A
+/// frame of another group waits behind them.
+const PEER_ORDERED_BYTES: usize = 128 << 10;
 
 /// Frames on their way out, written many at a time.
 #[derive(Default)]
@@ -88,13 +91,10 @@ impl OutQueue {
             *slice = IoSlice::new(part);
             used += 1;
         }
-        let written = match Pin::new(writer).poll_write_vectored(context, &slices[..used]) {
-            Poll::Pending => return Poll::Pending,
-            Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-            Poll::Ready(Ok(0)) => return Poll::Ready(Err(std::io::ErrorKind::WriteZero.into())),
-            Poll::Ready(Ok(written)) => written,
-        };
-        self.advance(written);
+        match ready!(Pin::new(writer).poll_write_vectored(context, &slices[..used]))? {
+            0 => return Poll::Ready(Err(std::io::ErrorKind::WriteZero.into())),
+            written => self.advance(written),
+        }
         Poll::Ready(Ok(()))
     }
 

@@ -60,19 +60,13 @@ pub struct OfferV1 {
 }
 
 /// Pins that are being pulled by peers, by transfer id.
+#[derive(Default)]
 pub struct Transfers {
     pins: RefCell<BTreeMap<u64, Rc<Pin>>>,
     /// The states of those that come in parts.
     states: RefCell<BTreeMap<u64, Bytes>>,
-    next: Cell<u64>,
+    last_id: Cell<u64>,
     stalls: RefCell<Stalls>,
-}
-
-impl Default for Transfers {
-    fn default() -> Self {
-        let (pins, states, stalls) = Default::default();
-        Self { pins, states, next: Cell::new(1), stalls }
-    }
 }
 
 impl Transfers {
@@ -108,8 +102,8 @@ impl Transfers {
         to: ReplicaId,
         now: Instant,
     ) -> RunningTransfer {
-        let id = self.next.get();
-        self.next.set(id + 1);
+        let id = self.last_id.get() + 1;
+        self.last_id.set(id);
         self.stalls().forget(|id| self.get(id).is_some(), now);
         self.stalls().offered((pin.replica().group_id(), to), id, now);
         self.pins.borrow_mut().insert(id, pin);

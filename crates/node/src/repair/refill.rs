@@ -23,7 +23,6 @@ use prost::Message;
 
 use super::Repair;
 use super::messages::{ResyncPageAskV1, decode_snapshots};
-use super::resync::Source;
 use crate::groups::catch_up;
 use crate::limits::{PIN_WAIT_MS_MAX, VOLUME_BLOCKS_MAX};
 use crate::peers::calls::{Callee, refused};
@@ -77,9 +76,10 @@ pub struct PinV1 {
 }
 
 /// The pins lent to peers, one per requesting replica.
+#[derive(Default)]
 pub(crate) struct LentPins {
     lent: RefCell<BTreeMap<ReplicaId, Lent>>,
-    next: Cell<u64>,
+    count: Cell<u64>,
 }
 
 struct Lent {
@@ -88,16 +88,9 @@ struct Lent {
     used: Instant,
 }
 
-impl Default for LentPins {
-    fn default() -> Self {
-        Self { lent: RefCell::default(), next: Cell::new(NAMES) }
-    }
-}
-
 impl LentPins {
     fn lend(&self, to: ReplicaId, pin: Rc<Pin>, now: Instant) -> u64 {
-        let name = self.next.get();
-        self.next.set(name + 1);
+        let name = NAMES + self.count.replace(self.count.get() + 1);
         self.lent.borrow_mut().insert(to, Lent { name, pin, used: now });
         name
     }
@@ -233,7 +226,6 @@ async fn fill(
     callee: Callee,
     ask: PinAskV1,
 ) -> Result<(), Stopped> {
-    let source = Source { repair, callee };
     let reply = repair.links.ask(callee, &ask, PIN_MAX).await;
     let PinV1 { transfer, sequence, snapshots, hidden, excerpt } = reply.map_err(Stopped::Peer)?;
     let sequence = Sequence(sequence);
@@ -245,15 +237,16 @@ async fn fill(
     excerpt.iter().for_each(|excerpt| resync.expect_excerpt(excerpt));
     // Until it has applied as much, the replica mixes different points in time and can't be read.
     catch_up(group, sequence).await;
-    pull_lost(group.replica(), resync, &source, transfer).await
+    pull_lost(repair, group.replica(), resync, callee, transfer).await
 }
 
 /// Pulls the lost runs in block order. It steps over blocks that the peer refuses, as that may have
 /// lost them too. The steps double, because it may have lost very many.
 async fn pull_lost(
+    repair: &Repair,
     replica: &Replica,
     resync: &Resync,
-    source: &Source<'_>,
+    callee: Callee,
     transfer: u64,
 ) -> Result<(), Stopped> {
     let (mut at, mut step, mut refusals) = (DiffCursor::from(0), PAGE_BLOCKS, Vec::new());
@@ -262,7 +255,8 @@ async fn pull_lost(
         .filter(|lost| lost.start < VOLUME_BLOCKS_MAX && refusals.len() < REFILL_REFUSALS_MAX)
     {
         let from = if lost.start == at.block { at } else { lost.start.into() };
-        let mut page = match source.pull(ResyncPageAskV1::new(transfer, Sequence(0), from)).await {
+        let ask = ResyncPageAskV1::new(transfer, Sequence(0), from);
+        let mut page = match repair.pull(callee, ask).await {
             Err(PeerError::Refused(reason)) => {
                 at = lost.end.min(from.block / PAGE_BLOCKS * PAGE_BLOCKS + step).into();
                 step = if at.block == lost.end { PAGE_BLOCKS } else { 2 * step };

@@ -74,23 +74,20 @@ impl Repair {
             replica.note_no_space_for_resync();
             return Err(not_taken(self, &replica, ResyncError::Full(replica.id())).await);
         };
-        let bytes = Cell::new(0);
-        let transfer = offer.transfer;
         let callee = Callee::replica(from, frame.group_id, frame.from).asked_by(frame.to);
         let state = state_of(&self.links, callee, &offer).await?;
         let keys = (frame.group_id != GroupId::CLUSTER).then(|| Keys::in_state(&state)).flatten();
-        let source = Source { repair: self, callee };
         let pulling = Pulling {
             repair: self,
-            source,
-            transfer,
+            callee,
+            transfer: offer.transfer,
             sequence,
             snapshots,
             hidden,
             excerpt: keys.as_ref().map(Keys::excerpt),
             share,
             is_continued,
-            bytes: &bytes,
+            bytes: Cell::new(0),
         };
         let resync = pulling.complete(&replica).await?;
         let in_place = resync.is_in_place();
@@ -101,10 +98,20 @@ impl Repair {
         index.inspect(|&upto| replica.adopt_terms(&history, upto));
         let installed =
             group.raft().install_full_snapshot(vote, snapshot).await.map_err(refused)?;
-        tracing::info!(replica = %replica.id(), ?index, bytes = bytes.get(), in_place,
+        tracing::info!(replica = %replica.id(), ?index, bytes = pulling.bytes.get(), in_place,
             "resync installed");
         self.resyncs.update(|all| Resyncs { installed: all.installed + 1, ..all });
         Ok(installed.vote)
+    }
+
+    pub(super) async fn pull(
+        &self,
+        callee: Callee,
+        ask: ResyncPageAskV1,
+    ) -> Result<DiffPage, PeerError> {
+        let (page, payload) =
+            self.links.ask_with_payload(callee, &ask, Vec::new(), PAGE_MAX).await?;
+        decode_page(page, &payload)
     }
 
     /// Sets space aside for what a volume of `held_bytes` adds to the replica. `None` if the pool
@@ -253,7 +260,7 @@ enum Stopped {
 
 struct Pulling<'a> {
     repair: &'a Repair,
-    source: Source<'a>,
+    callee: Callee,
     transfer: u64,
     sequence: Sequence,
     snapshots: Snapshots,
@@ -264,14 +271,14 @@ struct Pulling<'a> {
     /// The pin is known to build on the blocks here (hazard **forked-log**).
     is_continued: bool,
     /// Payload received, in bytes.
-    bytes: &'a Cell<u64>,
+    bytes: Cell<u64>,
 }
 
 impl Pulling<'_> {
     /// Pulls until `replica` has all of the pin. Falls back to replacing in place when the pool is
     /// full, and to a full copy when the sender no longer knows what changed.
     async fn complete(&self, replica: &Replica) -> Result<Resync, PeerError> {
-        let (repair, from, sequence) = (self.repair, self.source.callee.place, self.sequence);
+        let (repair, from, sequence) = (self.repair, self.callee.place, self.sequence);
         let anew = || first_base(replica, sequence, self.is_continued);
         let may_go_on = |kept: &Incoming| self.is_continued || kept.base == ResyncBase::Empty;
         let kept = go_on(repair, replica, sequence).filter(may_go_on);
@@ -384,7 +391,7 @@ impl Pulling<'_> {
             (pool.budget().aside_blocks * BLOCK_SIZE as u64).saturating_sub(pool.space().live);
         let ask =
             ResyncPageAskV1 { holes, room, ..ResyncPageAskV1::new(self.transfer, since, from) };
-        match self.source.pull(ask).await {
+        match self.repair.pull(self.callee, ask).await {
             Err(PeerError::Refused(reason)) if is_first && since > Sequence(0) => {
                 Err(Stopped::NoDelta(reason))
             }
@@ -398,19 +405,6 @@ impl Pulling<'_> {
 fn start_of(gap: Gap, last: Gap, page: &DiffPage) -> DiffCursor {
     let goes_on = |from: &DiffCursor| (from.block, last.since) == (gap.from, gap.since);
     page.cursor().filter(goes_on).unwrap_or(gap.from.into())
-}
-
-pub(crate) struct Source<'a> {
-    pub(super) repair: &'a Repair,
-    pub(super) callee: Callee,
-}
-
-impl Source<'_> {
-    pub(crate) async fn pull(&self, ask: ResyncPageAskV1) -> Result<DiffPage, PeerError> {
-        let asked = self.repair.links.ask_with_payload(self.callee, &ask, Vec::new(), PAGE_MAX);
-        let (page, payload) = asked.await?;
-        decode_page(page, &payload)
-    }
 }
 
 /// The bytes that the resyncs under way have yet to bring. A resync that can't fit would fill the

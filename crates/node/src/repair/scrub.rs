@@ -19,7 +19,13 @@ use super::Repair;
 use super::compare::{self, CompareError, StretchAskV1};
 use super::scrub_state::{BlockV1, Finding};
 use crate::counter::add;
-use crate::limits::{SCRUB_BYTES_PER_SECOND_MAX, SCRUB_BYTES_PER_SECOND_MIN};
+
+/// Minimum scrub rate, in bytes per second: too low for a disk or host to notice. A small pool
+/// finishes within its period even if its node is restarted often.
+const SCRUB_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+/// Maximum background scrub rate, in bytes per second, however large the pool: a fraction of the
+/// slowest disk's throughput.
+const SCRUB_BYTES_PER_SECOND_MAX: u64 = 64 << 20;
 
 /// Delay before the first pass, as a starting node has more urgent work.
 const BEGIN_AFTER: Duration = Duration::from_secs(10);
@@ -179,8 +185,8 @@ impl Pace {
     /// A rate that reads `bytes` in half the period, leaving the rest for host I/O and restarts.
     fn new(bytes: u64, period: Duration, now: Instant) -> Self {
         let wanted = bytes / (period / 2).as_secs().max(1);
-        let range = SCRUB_BYTES_PER_SECOND_MIN..=SCRUB_BYTES_PER_SECOND_MAX;
-        Self { bytes_per_second: wanted.clamp(*range.start(), *range.end()), saved: now }
+        let bytes_per_second = wanted.clamp(SCRUB_BYTES_PER_SECOND_MIN, SCRUB_BYTES_PER_SECOND_MAX);
+        Self { bytes_per_second, saved: now }
     }
 
     fn time_of(&self, bytes: u64) -> Duration {

@@ -19,10 +19,14 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use super::encryption::command_to_write;
 use super::{WritePath, admission};
 use crate::context::VolumeContext;
-use crate::limits::{BATCHING_BYTES_MAX, ROLLBACK_WINDOWS_MAX};
+use crate::limits::BATCHING_BYTES_MAX;
 use crate::operation::ExecuteError;
 use crate::state::command::{EndRewriteV1, VolumeCommand};
 use crate::state::rewrites::Rewrite;
+
+/// MiB of a volume that a rollback works on at a time. Somebody waits for it, so it writes as a
+/// busy host does; `GROUP_INFLIGHT_BYTES_MAX` bounds its payload.
+const ROLLBACK_WINDOWS_MAX: usize = 64;
 
 /// The log target of skipped blocks, for which `daemon/src/log_limit.rs` allows more lines.
 const SKIPPED_BLOCKS: &str = "ballast_volume::rewrite";

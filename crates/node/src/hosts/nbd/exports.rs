@@ -20,9 +20,17 @@ use crate::config::{LeasePolicy, NodeConfig};
 use crate::groups::COPY_LAG_MAX;
 use crate::hosts::Hosts;
 use crate::hosts::client::{AttachError, VolumeClient};
-use crate::limits::{NBD_HANDSHAKE_SECONDS_MAX, NBD_OPEN_ELECTIONS, NBD_OPEN_SECONDS_MAX};
+use crate::limits::NBD_HANDSHAKE_SECONDS_MAX;
 use crate::security::Caller;
 use crate::shards::HandOverError;
+
+/// How long opening an NBD export waits for the volume's leader before it fails with a message, in
+/// seconds. With Raft's default timing that is five times as long as an election or a start of all
+/// nodes; with slower timing the wait is [`NBD_OPEN_ELECTIONS`] elections. A client that does not
+/// retry must survive a failover, and one with other servers must get its refusal soon.
+const NBD_OPEN_SECONDS_MAX: u64 = 10;
+/// The same wait, in elections of the longest configured duration: two fail and one succeeds.
+const NBD_OPEN_ELECTIONS: u32 = 3;
 
 pub(crate) struct Exports<'a> {
     pub(crate) hosts: &'a Rc<Hosts>,
