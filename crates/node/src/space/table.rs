@@ -339,15 +339,15 @@ fn charge(
 mod tests {
     use std::rc::Rc;
 
-    use ballast_block::AttachmentId;
-
-    use ballast_block::NodeId;
+    use ballast_block::{AttachmentId, NodeId, ShardId};
 
     use super::*;
     use crate::space::ASK_AGAIN;
 
     const NOW: Instant = Instant(10_000_000_000);
     const MIB: u64 = 1 << 20;
+    const NODE: NodeShard = NodeShard { node: NodeId(1), shard: ShardId(0) };
+    const OTHER: NodeShard = NodeShard { node: NodeId(2), ..NODE };
 
     fn report(credit: u64, full: bool) -> SpaceReportV1 {
         SpaceReportV1 { flag: credit > 0 && !full, credit, full, rest: None, spread_ms: None }
@@ -375,61 +375,47 @@ mod tests {
         let table = table();
         let scarce = |rest| SpaceReportV1 { rest: Some(rest), ..report(1_000 * MIB, false) };
         let neighbour = |request| SpaceClaim { group_id: GroupId(2), ..ask(request, MIB) };
-        table.note(NodeId(1).first_shard(), scarce(10 * MIB), NOW);
+        table.note(NODE, scarce(10 * MIB), NOW);
         let mut taken = 0;
-        while table.reserve(&[NodeId(1).first_shard()], ask(1, MIB), NOW) == Reservation::Taken {
+        while table.reserve(&[NODE], ask(1, MIB), NOW) == Reservation::Taken {
             taken += 1;
-            table.note(NodeId(1).first_shard(), scarce((10 - taken) * MIB), NOW);
+            table.note(NODE, scarce((10 - taken) * MIB), NOW);
         }
         assert_eq!(taken, 5, "as much as it leaves");
-        assert_eq!(
-            table.reserve(&[NodeId(1).first_shard()], overwrite(2, MIB), NOW),
-            Reservation::Taken
-        );
-        assert_eq!(
-            table.reserve(&[NodeId(1).first_shard()], neighbour(1), NOW),
-            Reservation::Taken
-        );
+        assert_eq!(table.reserve(&[NODE], overwrite(2, MIB), NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&[NODE], neighbour(1), NOW), Reservation::Taken);
         let held = enter(&table, 3, MIB, &[1]);
         table.serve(NOW);
         assert_eq!((held.answer.get(), table.held()), (None, 1));
-        assert_eq!(table.reserve(&[NodeId(1).first_shard()], ask(4, MIB), NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[NODE], ask(4, MIB), NOW), Reservation::Wait);
         table.give_back(GroupId(1), 2 * MIB);
         assert_eq!(
-            table.reserve(&[NodeId(1).first_shard()], ask(4, MIB), NOW),
+            table.reserve(&[NODE], ask(4, MIB), NOW),
             Reservation::Taken,
             "it trimmed as much"
         );
         let mut later = ask(5, 2 * MIB);
-        assert_eq!(table.reserve(&[NodeId(1).first_shard()], later, NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[NODE], later, NOW), Reservation::Wait);
         later.ask.term += 1;
-        assert_eq!(
-            table.reserve(&[NodeId(1).first_shard()], later, NOW),
-            Reservation::Taken,
-            "it was led elsewhere"
-        );
+        assert_eq!(table.reserve(&[NODE], later, NOW), Reservation::Taken, "it was led elsewhere");
         // Something was freed.
-        table.note(NodeId(1).first_shard(), report(1_000 * MIB, false), NOW);
+        table.note(NODE, report(1_000 * MIB, false), NOW);
         table.serve(NOW);
         assert_eq!(held.answer.get(), Some(Reservation::Taken));
-        table.note(NodeId(1).first_shard(), scarce(2 * MIB), NOW);
-        assert_eq!(
-            table.reserve(&[NodeId(1).first_shard()], ask(4, MIB), NOW),
-            Reservation::Taken,
-            "it begins anew"
-        );
+        table.note(NODE, scarce(2 * MIB), NOW);
+        assert_eq!(table.reserve(&[NODE], ask(4, MIB), NOW), Reservation::Taken, "it begins anew");
     }
 
     #[test]
     fn a_node_that_reports_a_full_pool_admits_only_overwrites() {
         let table = table();
-        let both = [NodeId(1).first_shard(), NodeId(2).first_shard()];
+        let both = [NODE, OTHER];
         assert_eq!(table.reserve(&both, ask(1, MIB), NOW), Reservation::Taken);
-        table.note(NodeId(2).first_shard(), report(100 * MIB, true), NOW);
+        table.note(OTHER, report(100 * MIB, true), NOW);
         assert_eq!(table.reserve(&both, ask(1, MIB), NOW), Reservation::Wait);
         let overwrites = overwrite(1, MIB);
         assert_eq!(table.reserve(&both, overwrites, NOW), Reservation::Taken);
-        assert_eq!(table.reserve(&[NodeId(1).first_shard()], ask(1, MIB), NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&[NODE], ask(1, MIB), NOW), Reservation::Taken);
         assert_eq!(table.reserve(&both, ask(1, MIB), NOW.after(FRESH_MAX * 2)), Reservation::Taken);
     }
 
@@ -437,20 +423,20 @@ mod tests {
     fn a_write_that_adds_blocks_is_held_until_space_is_freed_or_it_times_out() {
         let table = table();
         let at = |seconds| NOW.after(Duration::from_secs(seconds));
-        table.note(NodeId(1).first_shard(), report(100 * MIB, true), NOW);
+        table.note(NODE, report(100 * MIB, true), NOW);
         let held = enter(&table, 1, MIB, &[1]);
         table.serve(NOW);
         assert_eq!((held.answer.get(), table.held()), (None, 1));
         // An overwrite does not queue behind the held write.
         let overwrites = overwrite(2, MIB);
-        assert_eq!(table.reserve(&[NodeId(1).first_shard()], overwrites, NOW), Reservation::Taken);
-        table.note(NodeId(1).first_shard(), report(100 * MIB, true), at(59));
+        assert_eq!(table.reserve(&[NODE], overwrites, NOW), Reservation::Taken);
+        table.note(NODE, report(100 * MIB, true), at(59));
         table.serve(at(59));
         assert_eq!(held.answer.get(), None);
-        table.note(NodeId(1).first_shard(), report(100 * MIB, false), at(59));
+        table.note(NODE, report(100 * MIB, false), at(59));
         table.serve(at(59));
         assert_eq!((held.answer.get(), table.held()), (Some(Reservation::Taken), 0));
-        table.note(NodeId(1).first_shard(), report(100 * MIB, true), at(60));
+        table.note(NODE, report(100 * MIB, true), at(60));
         let late = enter(&table, 3, MIB, &[1]);
         table.serve(at(60));
         assert_eq!(late.answer.get(), Some(Reservation::Full), "it came at the beginning");
@@ -459,26 +445,22 @@ mod tests {
     #[test]
     fn without_credit_writes_wait_for_the_next_space_report() {
         let table = table();
-        table.note(NodeId(1).first_shard(), report(MIB / 2, false), NOW);
-        assert_eq!(table.reserve(&[NodeId(1).first_shard()], ask(1, MIB), NOW), Reservation::Wait);
-        table.remove(NodeId(1).first_shard());
-        assert_eq!(
-            table.reserve(&[NodeId(1).first_shard()], ask(1, MIB), NOW),
-            Reservation::Taken,
-            "it is gone"
-        );
-        table.note(NodeId(1).first_shard(), report(10 * MIB, false), NOW);
-        assert_eq!(table.reserve(&[NodeId(1).first_shard()], ask(1, MIB), NOW), Reservation::Taken);
+        table.note(NODE, report(MIB / 2, false), NOW);
+        assert_eq!(table.reserve(&[NODE], ask(1, MIB), NOW), Reservation::Wait);
+        table.remove(NODE);
+        assert_eq!(table.reserve(&[NODE], ask(1, MIB), NOW), Reservation::Taken, "it is gone");
+        table.note(NODE, report(10 * MIB, false), NOW);
+        assert_eq!(table.reserve(&[NODE], ask(1, MIB), NOW), Reservation::Taken);
     }
 
     /// If the credit is not renewed, writers keep slowing down and never use all of it.
     #[test]
     fn writes_slow_down_as_credit_runs_out() {
         let table = table();
-        table.note(NodeId(1).first_shard(), report(64 * MIB, false), NOW);
+        table.note(NODE, report(64 * MIB, false), NOW);
         let (mut now, mut taken, mut marks) = (NOW, 0, Vec::new());
         for _ in 0..10_000 {
-            match table.reserve(&[NodeId(1).first_shard()], ask(1, 16 << 10), now) {
+            match table.reserve(&[NODE], ask(1, 16 << 10), now) {
                 Reservation::Taken => taken += 16 << 10,
                 Reservation::Wait => now = now.after(ASK_AGAIN),
                 Reservation::Full => unreachable!("nobody said so"),
@@ -498,7 +480,7 @@ mod tests {
     #[test]
     fn credit_that_is_renewed_sooner_admits_more() {
         let admitted = |spread_ms| {
-            let (table, node) = (table(), NodeId(1).first_shard());
+            let (table, node) = (table(), NODE);
             let mut taken = 0;
             for now in (0..1000).map(|ms| NOW.after(Duration::from_millis(ms))) {
                 table.note(node, SpaceReportV1 { spread_ms, ..report(64 * MIB, false) }, now);
@@ -513,7 +495,7 @@ mod tests {
 
     #[test]
     fn a_volume_within_its_share_does_not_wait_for_a_greedy_one() {
-        let (table, node) = (table(), NodeId(1).first_shard());
+        let (table, node) = (table(), NODE);
         let small = SpaceClaim { group_id: GroupId(2), ..ask(1, 8192) };
         let (mut greedy, mut requests) = (Vec::<Rc<Waiter>>::new(), 0..);
         for now in (0..1000).map(|ms| NOW.after(Duration::from_millis(ms))) {
@@ -533,7 +515,7 @@ mod tests {
 
     #[test]
     fn a_write_that_waits_to_be_proposed_keeps_its_space() {
-        let (table, node) = (table(), NodeId(1).first_shard());
+        let (table, node) = (table(), NODE);
         table.keep(&[node], MIB);
         table.note(node, report(MIB, false), NOW);
         assert_eq!(table.reserve(&[node], ask(1, 8192), NOW), Reservation::Wait);
@@ -552,20 +534,20 @@ mod tests {
     #[test]
     fn a_large_write_gets_space_beside_small_ones() {
         let table = table();
-        table.note(NodeId(1).first_shard(), report(MIB / 2, false), NOW);
+        table.note(NODE, report(MIB / 2, false), NOW);
         let large = enter(&table, 1, MIB, &[1]);
         table.serve(NOW);
         // Neither a new write nor one queued later overtakes the large write.
-        assert_eq!(table.reserve(&[NodeId(1).first_shard()], ask(9, 4096), NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[NODE], ask(9, 4096), NOW), Reservation::Wait);
         let small = enter(&table, 2, 4096, &[1]);
         table.serve(NOW);
         assert_eq!((large.answer.get(), small.answer.get()), (None, None));
         // Writes to other nodes do not wait for it.
-        assert_eq!(table.reserve(&[NodeId(2).first_shard()], ask(9, MIB), NOW), Reservation::Taken);
-        table.note(NodeId(1).first_shard(), report(2 * MIB, false), NOW);
+        assert_eq!(table.reserve(&[OTHER], ask(9, MIB), NOW), Reservation::Taken);
+        table.note(NODE, report(2 * MIB, false), NOW);
         table.serve(NOW);
         let later = NOW.after(Duration::from_secs(2));
-        table.note(NodeId(1).first_shard(), report(2 * MIB, false), later);
+        table.note(NODE, report(2 * MIB, false), later);
         table.serve(later);
         assert_eq!(
             (large.answer.get(), small.answer.get()),
@@ -576,16 +558,16 @@ mod tests {
     #[test]
     fn a_write_that_fits_eventually_overtakes_one_that_does_not() {
         let table = table();
-        table.note(NodeId(1).first_shard(), report(MIB / 2, false), NOW);
+        table.note(NODE, report(MIB / 2, false), NOW);
         let large = enter(&table, 1, MIB, &[1]);
         let small = enter(&table, 2, 4096, &[1]);
         table.serve(NOW);
         let later = NOW.after(Duration::from_millis(SPACE_WAIT_MS_MAX));
-        table.note(NodeId(1).first_shard(), report(MIB / 2, false), later);
+        table.note(NODE, report(MIB / 2, false), later);
         table.serve(later);
         assert_eq!((large.answer.get(), small.answer.get()), (None, Some(Reservation::Taken)));
         let in_the_end = later.after(Duration::from_secs(NO_SPACE_SECONDS_MAX));
-        table.note(NodeId(1).first_shard(), report(MIB / 2, false), in_the_end);
+        table.note(NODE, report(MIB / 2, false), in_the_end);
         table.serve(in_the_end);
         assert_eq!(large.answer.get(), Some(Reservation::Full));
     }
@@ -593,20 +575,20 @@ mod tests {
     #[test]
     fn a_retried_write_keeps_its_queue_position_for_a_while() {
         let table = table();
-        table.note(NodeId(1).first_shard(), report(0, false), NOW);
+        table.note(NODE, report(0, false), NOW);
         let first = enter(&table, 1, MIB, &[1]);
         let second = enter(&table, 2, MIB, &[1]);
         table.queue.borrow_mut().leave(&first, NOW);
         let again = enter(&table, 1, MIB, &[1]);
         let soon = NOW.after(Duration::from_millis(100));
-        table.note(NodeId(1).first_shard(), report(MIB, false), soon);
+        table.note(NODE, report(MIB, false), soon);
         table.serve(soon);
         assert_eq!((again.answer.get(), second.answer.get()), (Some(Reservation::Taken), None));
         // A write that is not retried blocks no other.
         let third = enter(&table, 3, MIB, &[1]);
         table.queue.borrow_mut().leave(&third, soon);
         let later = soon.after(Duration::from_secs(2));
-        table.note(NodeId(1).first_shard(), report(MIB, false), later);
+        table.note(NODE, report(MIB, false), later);
         table.serve(later);
         assert_eq!(second.answer.get(), Some(Reservation::Taken));
     }

@@ -40,7 +40,7 @@ fn origin((attachment, generation, epoch): (u64, u64, u64), request: u64) -> Ori
 
 fn write_under(state: &mut VolumeState, who: (u64, u64, u64), request: u64) -> Decision {
     let origin = origin(who, request);
-    state.decide(&Command::write(origin, 0, AlignedBuf::zeroed(4096).freeze()))
+    state.decide(&Command::write(origin, 0, one_block()))
 }
 
 fn is_written(decision: Decision) -> bool {
@@ -64,11 +64,30 @@ fn control(state: &mut VolumeState, command: VolumeCommand) -> ControlReply {
 fn write(state: &mut VolumeState, attachment: u64, generation: u64, request: u64) -> Decision {
     let answered_below = request.saturating_sub(4);
     let origin = Origin { answered_below, ..origin((attachment, generation, 0), request) };
-    state.decide(&Command::write(origin, 0, AlignedBuf::zeroed(4096).freeze()))
+    state.decide(&Command::write(origin, 0, one_block()))
 }
 
 fn rejected(rejection: Rejection) -> Decision {
     Decision::Nothing(ApplyReply::Rejected(rejection))
+}
+
+fn one_block() -> Bytes {
+    AlignedBuf::zeroed(4096).freeze()
+}
+
+/// Sets the content to that kind of ext4, and returns the refusal and the resulting kind.
+fn set(state: &mut VolumeState, epoch: u64, kind: u32) -> (Option<Refusal>, u32) {
+    let content = Some(SetContentV1 { kind, fs_type: "ext4".into() });
+    let reply = control(state, VolumeCommand::SetContent(told(content, epoch)));
+    (reply.refusal(), reply.content.kind)
+}
+
+/// The state after a restart, which must encode to the same bytes.
+fn reloaded(state: &VolumeState) -> VolumeState {
+    let mut again = fresh();
+    again.restore(&state.encode()).unwrap();
+    assert_eq!(again.encode(), state.encode());
+    again
 }
 
 fn fresh() -> VolumeState {
@@ -116,9 +135,7 @@ fn a_retry_is_applied_once_also_after_a_restore() {
     for request in [1, 3, 2, 9] {
         assert_matches!(write(&mut state, 7, 1, request), Decision::Write { .. });
     }
-    let mut again = fresh();
-    again.restore(&state.encode()).unwrap();
-    assert_eq!(again.encode(), state.encode());
+    let mut again = reloaded(&state);
     for request in [1, 3, 9, 4] {
         assert_eq!(write(&mut again, 7, 1, request), rejected(Rejection::Duplicate));
     }
@@ -182,9 +199,7 @@ fn holders_of_shared_leases_write_side_by_side() {
     assert_eq!(write_under(&mut state, (7, 1, 1), 3), rejected(Rejection::StaleGeneration));
     assert!(is_written(write_under(&mut state, (8, 2, 2), 3)));
 
-    let mut again = fresh();
-    again.restore(&state.encode()).unwrap();
-    assert_eq!(again.encode(), state.encode());
+    let mut again = reloaded(&state);
     assert_eq!(write_under(&mut again, (8, 2, 2), 3), rejected(Rejection::Duplicate));
     lease(&mut again, 2, &[(1, true, true)]);
     assert_eq!(write_under(&mut again, (8, 2, 2), 4), rejected(Rejection::StaleEpoch));
@@ -212,8 +227,7 @@ fn the_record_decides_on_formatting() {
         (reply.refusal().is_some(), reply.content.kind, reply.ever_written),
         (true, 3, true)
     );
-    let mut again = fresh();
-    again.restore(&state.encode()).unwrap();
+    let again = reloaded(&state);
     assert_eq!(again.content(), (&Content::Filesystem("ext4".into()), true));
 
     let mut raw = fresh();
@@ -225,13 +239,6 @@ fn the_record_decides_on_formatting() {
 #[test]
 fn a_former_holder_can_not_set_the_content() {
     let mut state = fresh();
-    let set = |state: &mut VolumeState, epoch, kind| {
-        let content = Some(SetContentV1 { kind, fs_type: "ext4".into() });
-        let said = told(content, epoch);
-        let reply = control(state, VolumeCommand::SetContent(said));
-
-        (reply.refusal(), reply.content.kind)
-    };
     assert_eq!(set(&mut state, 1, 2), (Some(Refusal::NotLeased), 1), "nobody leases it");
 
     lease(&mut state, 1, &[(1, true, false)]);
@@ -249,11 +256,6 @@ fn a_former_holder_can_not_set_the_content() {
 /// never-format-data: what another host wrote meanwhile is not formatted.
 #[test]
 fn a_write_under_another_lease_ends_formatting() {
-    let set = |state: &mut VolumeState, epoch, kind| {
-        let content = Some(SetContentV1 { kind, fs_type: "ext4".into() });
-        let reply = control(state, VolumeCommand::SetContent(told(content, epoch)));
-        (reply.refusal(), reply.content.kind)
-    };
     let begun = || {
         let mut state = fresh();
         lease(&mut state, 1, &[(1, true, false)]);
@@ -262,10 +264,7 @@ fn a_write_under_another_lease_ends_formatting() {
         assert_eq!(attach_under(&mut state, 7, 0, 1).generation, 1);
         assert!(is_written(write_under(&mut state, (7, 1, 1), 1)));
         lease(&mut state, 2, &[(2, true, false)]);
-        let mut again = fresh();
-        again.restore(&state.encode()).unwrap();
-        assert_eq!(again.encode(), state.encode());
-        again
+        reloaded(&state)
     };
     let mut died = begun();
     assert_eq!(write_under(&mut died, (7, 1, 1), 2), rejected(Rejection::StaleEpoch));
@@ -367,8 +366,7 @@ fn the_end_comes_after_the_cuts_of_its_entry_and_fences_every_writer() {
     assert_eq!(set_snapshots(&mut state, 3, [&[2], &[]], true), SnapshotChange::default());
 
     assert_eq!(hex(&state.encode()), include_str!("../golden/state-v4.txt").trim());
-    let mut again = fresh();
-    again.restore(&state.encode()).unwrap();
+    let again = reloaded(&state);
     assert_eq!(again.snapshots(), state.snapshots());
 }
 
@@ -413,7 +411,7 @@ fn end_rewrite(state: &mut VolumeState, number: u64) {
 /// The running rewrite's write of one block, which is looked up now.
 fn own_write(state: &VolumeState, block: u64) -> Command {
     let origin = state.rewrites().origin(state.rewrites().running().expect("one runs"));
-    Command::write(origin, block, AlignedBuf::zeroed(4096).freeze())
+    Command::write(origin, block, one_block())
 }
 
 /// A volume with a writer, one write, and snapshots 1 and 2.
@@ -516,11 +514,7 @@ fn state_v5_is_frozen() {
 #[test]
 fn joined_writes_are_decided_as_if_each_had_its_own_entry() {
     let write = |&(generation, request, block): &(u64, u64, u64)| {
-        Command::write(
-            origin((7, generation, 0), request),
-            block,
-            AlignedBuf::zeroed(4096).freeze(),
-        )
+        Command::write(origin((7, generation, 0), request), block, one_block())
     };
     let current = [(1, 2, 0), (1, 1, 0), (1, 2, 5), (1, 3, 256), (1, 4, 255)];
     let (mut together, mut apart) = (fresh(), fresh());
@@ -549,7 +543,7 @@ fn add_key(state: &mut VolumeState) {
 
 fn write_with_key(state: &mut VolumeState, request: u64, key: u32) -> Decision {
     let origin = Origin { key, ..origin((7, 1, 0), request) };
-    state.decide(&Command::write(origin, 0, AlignedBuf::zeroed(4096).freeze()))
+    state.decide(&Command::write(origin, 0, one_block()))
 }
 
 #[test]
@@ -581,8 +575,7 @@ fn a_rekey_gives_way_and_its_earlier_copies_do_not_count_when_it_goes_on() {
     control(&mut state, VolumeCommand::SetSnapshots(flatten));
     end_rewrite(&mut state, first.number);
     end_rewrite(&mut state, 9);
-    let mut restored = fresh();
-    restored.restore(&state.encode()).unwrap();
+    let mut restored = reloaded(&state);
     let second = restored.rewrites().running().unwrap();
     assert_eq!((second.goal, restored.rewrites().ended()), (first.goal, 9));
     assert!(!is_written(restored.decide(&late)));
@@ -601,8 +594,7 @@ fn only_its_jobs_lease_declares_a_volume_restored() {
         let content = Some(SetContentV1 { kind: 3, fs_type: "xfs".into() });
         let said = SetContentCommandV1 { content, epoch, ends_restore: true };
         control(&mut state, VolumeCommand::SetContent(said));
-        let mut again = fresh();
-        again.restore(&state.encode()).unwrap();
+        let again = reloaded(&state);
         let is_xfs = again.content().0 == &Content::Filesystem("xfs".into());
         assert_eq!((again.is_restored(), is_xfs), (epoch == 5, epoch == 5));
     }
