@@ -12,7 +12,7 @@ use std::time::Duration;
 use ballast_block::{GroupId, PoolId, SnapshotId};
 use ballast_cluster::pools::PoolCommand;
 use ballast_cluster::replicas::{Cause, ReplicaCommand, Step, has_majority};
-use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Volume, VolumePhase};
+use ballast_cluster::{ClusterState, Replica, ReplicaState, Volume, VolumePhase};
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::{Replica as Stored, UnloadedMap};
@@ -437,7 +437,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use ballast_block::{ClusterId, Level, NodeId, ReplicaId, ShardId, VolumeId};
-    use ballast_cluster::{CreateVolume, NodeBooted, PoolSpace, RegisterNode, Reply};
+    use ballast_cluster::{Command, CreateVolume, NodeBooted, PoolSpace, RegisterNode, Reply};
 
     use super::*;
     use crate::groups::lifecycle::registration::knows;
