@@ -91,10 +91,17 @@ impl Shares {
     }
 }
 
+/// What a reservation checks and charges.
+#[derive(Default)]
+struct Ledger {
+    heard: BTreeMap<NodeShard, NodeSpace>,
+    shares: Shares,
+    paces: Paces,
+}
+
 pub struct SpaceTable {
-    heard: RefCell<BTreeMap<NodeShard, NodeSpace>>,
-    shares: RefCell<Shares>,
-    paces: RefCell<Paces>,
+    ledger: RefCell<Ledger>,
+
     /// Bytes reserved on each node for writes that wait to be proposed.
     kept: RefCell<BTreeMap<NodeShard, u64>>,
     pub(super) queue: RefCell<SpaceQueue>,
@@ -138,12 +145,12 @@ impl NodeSpace {
 impl SpaceTable {
     /// Knows of no node yet. `patience`: how long a write that adds blocks waits for a full pool.
     pub fn new(patience: Duration) -> Self {
-        let (heard, shares, paces, kept, queue, served) = Default::default();
-        Self { heard, shares, paces, kept, queue, served, patience }
+        let (ledger, kept, queue, served) = Default::default();
+        Self { ledger, kept, queue, served, patience }
     }
 
     pub fn note(&self, node: NodeShard, report: SpaceReportV1, now: Instant) {
-        let mut heard = self.heard.borrow_mut();
+        let heard = &mut self.ledger.borrow_mut().heard;
         let old = heard.get(&node);
         let (next, last) = old.map_or((now, now), |old| (old.next, old.last));
         let refuses = report.full && old.is_some_and(|old| old.refuses);
@@ -165,7 +172,7 @@ impl SpaceTable {
     /// Drops the report of a node whose link is down, so that writes do not wait for it. The node
     /// reports again as soon as it is back.
     pub fn remove(&self, node: NodeShard) {
-        self.heard.borrow_mut().remove(&node);
+        self.ledger.borrow_mut().heard.remove(&node);
     }
 
     /// Writes that wait because a pool is full.
@@ -182,7 +189,7 @@ impl SpaceTable {
 
     /// Whether any of these nodes has recently reported a full or nearly full pool.
     pub fn is_scarce(&self, nodes: &[NodeShard], now: Instant) -> bool {
-        let heard = self.heard.borrow();
+        let heard = &self.ledger.borrow().heard;
         let mut counted =
             nodes.iter().filter_map(|node| heard.get(node)).filter(|one| one.counts(now));
         counted.any(|one| one.report.full || one.report.rest.is_some())
@@ -190,15 +197,14 @@ impl SpaceTable {
 
     /// Credits a volume's share with `bytes` of live data that it has freed.
     pub fn give_back(&self, group_id: GroupId, bytes: u64) {
-        self.shares.borrow_mut().give_back(group_id, bytes);
+        self.ledger.borrow_mut().shares.give_back(group_id, bytes);
     }
 
     /// Reserves space for a write on all of these nodes that have a recent report, or on none.
     /// Only a volume within its share overtakes the writes that are queued for one of them.
     pub fn reserve(&self, nodes: &[NodeShard], claim: SpaceClaim, now: Instant) -> Reservation {
-        let mut heard = self.heard.borrow_mut();
-        let (mut shares, mut paces) = (self.shares.borrow_mut(), self.paces.borrow_mut());
-        let queue = self.queue.borrow();
+        let (mut ledger, queue) = (self.ledger.borrow_mut(), self.queue.borrow());
+        let Ledger { heard, shares, paces } = &*ledger;
         let SpaceClaim { group_id, ask } = claim;
         let mut reservation = Reservation::Taken;
         for node in nodes {
@@ -214,7 +220,7 @@ impl SpaceTable {
             }
         }
         if reservation == Reservation::Taken {
-            charge(&mut heard, (&mut shares, &mut paces), nodes, claim, now);
+            charge(&mut ledger, nodes, claim, now);
         }
         reservation
     }
@@ -230,16 +236,12 @@ impl SpaceTable {
     /// not block writes to other nodes.
     fn serve(&self, now: Instant) {
         self.served.set(now);
-        let mut heard = self.heard.borrow_mut();
-        let (mut shares, mut paces) = (self.shares.borrow_mut(), self.paces.borrow_mut());
-        let mut queue = self.queue.borrow_mut();
+        let (mut ledger, mut queue) = (self.ledger.borrow_mut(), self.queue.borrow_mut());
         let mut awaited = BTreeSet::new();
         queue.remove_absent(now);
         for waiter in queue.present() {
             if waiter.answer.get().is_none() {
-                let tables = (&mut *heard, &mut *shares, &mut *paces, &mut awaited);
-                let answer = answer(tables, waiter, self.patience, now);
-                waiter.tell(answer);
+                waiter.tell(answer(&mut ledger, &mut awaited, waiter, self.patience, now));
             }
         }
         queue.set_awaited(awaited);
@@ -249,16 +251,13 @@ impl SpaceTable {
 /// Decides on one waiter; `None` if it must keep waiting. `awaited` has the nodes that earlier
 /// waiters are waiting for.
 fn answer(
-    (heard, shares, paces, awaited): (
-        &mut BTreeMap<NodeShard, NodeSpace>,
-        &mut Shares,
-        &mut Paces,
-        &mut BTreeSet<NodeShard>,
-    ),
+    ledger: &mut Ledger,
+    awaited: &mut BTreeSet<NodeShard>,
     waiter: &Waiter,
     patience: Duration,
     now: Instant,
 ) -> Option<Reservation> {
+    let Ledger { heard, shares, paces } = ledger;
     let SpaceRequest { bytes, adds, .. } = waiter.claim.ask;
     let (mut fits, mut in_vain) = (true, Duration::ZERO);
     let is_within_share = paces.is_within_share(waiter.claim.group_id, now);
@@ -287,7 +286,7 @@ fn answer(
     }
     // A write that fits, and is blocked only by a larger one ahead, eventually overtakes it.
     if short.is_empty() || fits && in_vain >= Duration::from_millis(SPACE_WAIT_MS_MAX) {
-        charge(heard, (shares, paces), &waiter.nodes, waiter.claim, now);
+        charge(ledger, &waiter.nodes, waiter.claim, now);
         return Some(Reservation::Taken);
     }
     if in_vain >= Duration::from_secs(NO_SPACE_SECONDS_MAX) {
@@ -312,13 +311,8 @@ fn note_refusal(
     }
 }
 
-fn charge(
-    heard: &mut BTreeMap<NodeShard, NodeSpace>,
-    (shares, paces): (&mut Shares, &mut Paces),
-    nodes: &[NodeShard],
-    claim: SpaceClaim,
-    now: Instant,
-) {
+fn charge(ledger: &mut Ledger, nodes: &[NodeShard], claim: SpaceClaim, now: Instant) {
+    let Ledger { heard, shares, paces } = ledger;
     // Check before reserving anything: a node is listed twice while it has a replica and its
     // successor.
     for one in nodes.iter().filter_map(|node| heard.get(node)).filter(|one| one.counts(now)) {
