@@ -339,7 +339,7 @@ impl Groups {
         let (cluster, pool) = (self.cluster.clone(), *pool);
         self.env.spawn(async move {
             let id = pool.id;
-match cluster.report_pool(&pool, PoolState::Lost).await {
+            match cluster.report_pool(&pool, PoolState::Lost).await {
                 Ok(_) => {
                     tracing::error!(pool = %id, node = %pool.node, "the pool was rolled back, and is declared lost")
                 }
