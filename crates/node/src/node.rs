@@ -30,23 +30,18 @@ use crate::peers::inbound;
 use crate::peers::links::Handler;
 use crate::server;
 use crate::server::Server;
-use crate::shards::{HandOver, ShardRole, ShardWiring};
+use crate::shards::{HandOver, Protocol, ShardRole, ShardWiring};
 use crate::upkeep::Upkeep;
 
 /// How often a stand-in looks whether it has caught up with the cluster group.
 const ACCEPTED_POLL: Duration = Duration::from_millis(100);
 
 /// A running node, or one shard of it. Clones share it.
+#[derive(Clone)]
 pub struct Node {
     modules: Rc<Modules>,
     /// The background tasks. No module holds them, so they end with the last clone.
     tasks: Rc<RefCell<Vec<OwnedTask>>>,
-}
-
-impl Clone for Node {
-    fn clone(&self) -> Self {
-        Self { modules: self.modules.clone(), tasks: self.tasks.clone() }
-    }
 }
 
 impl Node {
@@ -201,12 +196,10 @@ impl Node {
         }
     }
 
-    /// What an administrator can ask of this shard.
     pub fn admin(&self) -> &Admin {
         &self.modules.admin
     }
 
-    /// What lets this shard stop and return unnoticed.
     pub fn upkeep(&self) -> &Upkeep {
         &self.modules.upkeep
     }
@@ -216,11 +209,6 @@ impl Node {
         self.modules.context.pool.failure()
     }
 
-    pub fn nbd_addresses(&self) -> Vec<Address> {
-        self.modules.hosts.nbd_addresses()
-    }
-
-    /// The identity that this process presents to its peers.
     pub fn identity(&self) -> Identity {
         self.modules.links.identity()
     }
@@ -238,12 +226,10 @@ impl Node {
         &self.modules.context.pool
     }
 
-    /// The volume group's member on this node, if it runs.
     pub fn volume_group(&self, group_id: GroupId) -> Option<VolumeGroup> {
         self.modules.groups.volume_group(group_id)
     }
 
-    /// The cluster group's member, if this shard has it.
     pub fn cluster_group(&self) -> Option<&Group> {
         self.modules.cluster.group()
     }
@@ -259,31 +245,23 @@ async fn adopt_connections(
     mut hand_overs: mpsc::Receiver<HandOver>,
     handler: Rc<dyn Handler>,
 ) {
-    while let Some(hand_over) = hand_overs.recv().await {
-        let (HandOver::Peer { from: source, .. }
-        | HandOver::Nbd { from: source, .. }
-        | HandOver::Nvme { from: source, .. }) = &hand_over;
-        let source = source.clone();
-        let taken = match hand_over {
-            HandOver::Peer { stream, hello, from } => {
-                stream.move_to(Detached::adopt).map(|stream| {
-                    let links = modules.links.clone();
-                    let served =
-                        inbound::adopt_connection(links, stream, hello, from, handler.clone());
-                    modules.context.env.spawn(served);
-                })
+    let Modules { hosts, links, context, .. } = &*modules;
+    while let Some(HandOver { stream, from, protocol }) = hand_overs.recv().await {
+        match (stream.move_to(Detached::adopt), protocol) {
+            (Ok(stream), Protocol::Peer(hello)) => {
+                let served =
+                    inbound::adopt_connection(links.clone(), stream, hello, from, handler.clone());
+                context.env.spawn(served);
             }
-            HandOver::Nbd { stream, handshake, open, from } => {
-                let adopted = stream.move_to(Detached::adopt);
-                adopted.map(|stream| modules.hosts.resume_nbd(stream, *handshake, open, from))
+            (Ok(stream), Protocol::Nbd(handshake, open)) => {
+                hosts.resume_nbd(stream, *handshake, open, from)
             }
-            HandOver::Nvme { stream, session, connect, from } => {
-                let adopted = stream.move_to(Detached::adopt);
-                adopted.map(|stream| modules.hosts.resume_nvme(stream, *session, connect, from))
+            (Ok(stream), Protocol::Nvme(session, connect)) => {
+                hosts.resume_nvme(stream, *session, connect, from)
             }
-        };
-        if let Err(error) = taken {
-            tracing::warn!(from = source, %error, "can't adopt a connection from another shard");
+            (Err(error), _) => {
+                tracing::warn!(from, %error, "can't adopt a connection from another shard");
+            }
         }
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! A pool is raised before it can hold any data of the new level, so that an older version refuses
 //! it with a clear error instead of misreading it. All pools are therefore raised first, and then
-//! the cluster, by an entry in the cluster group (`crates/cluster/src/commands/cluster.rs` decides). A pool
-//! that joins later is raised when a peer reports the level, before that connection carries
-//! anything else.
+//! the cluster, by an entry in the cluster group (`crates/cluster/src/commands/cluster.rs`
+//! decides). A pool that joins later is raised when a peer reports the level, before that
+//! connection carries anything else.
 //!
 //! An updated cluster waits for `level_after`, so that it can go back to the previous release. A
 //! cluster below [`Level::OLDEST`] serves no volume, and rises as soon as it can. That is how a new
@@ -16,15 +16,14 @@ use std::time::Duration;
 
 use ballast_block::{Feature, Level, NodeId, PoolId, ShardId};
 use ballast_cluster::{
-    ClusterCommand, Coded, Command, Error, InTheWay, NodeLevel, PoolStart, PoolState, Rise,
+    ClusterCommand, Coded, Error, InTheWay, NodeLevel, PoolStart, PoolState, Rise,
 };
 use ballast_env::clock::timeout;
 use prost::Message;
 
 use super::Admin;
-use crate::peers::calls::{Call, Callee, Tag};
+use crate::peers::calls::Callee;
 use crate::peers::connection::PeerError;
-use crate::peers::links::Lane;
 use crate::shards::SharedLevels;
 
 /// How many times per `level_after` the leader checks whether the level can rise.
@@ -67,13 +66,6 @@ pub(crate) struct LevelAskV1 {
     pools: u32,
 }
 
-impl Call for LevelAskV1 {
-    const TAG: Tag = Tag::Level;
-    const LANE: Lane = Lane::Control;
-    type Reply = LevelReportV1;
-}
-
-/// A node's report of its feature levels.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct LevelReportV1 {
     /// The highest level that its version supports.
@@ -134,7 +126,6 @@ async fn ask_all(admin: &Admin, pools: Level) -> BTreeMap<NodeId, Option<NodeLev
     futures_util::future::join_all(asks).await.into_iter().collect()
 }
 
-/// The status of the cluster's feature level.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LevelNow {
     /// The current level, which all nodes support.
@@ -146,7 +137,6 @@ pub struct LevelNow {
 }
 
 impl Admin {
-    /// The cluster's level, and what keeps it from rising.
     pub async fn level(&self) -> LevelNow {
         let level = self.cluster_state().level();
         if level >= Level::NEWEST {
@@ -284,7 +274,7 @@ impl Admin {
     pub(crate) async fn run_cluster_level(self: Rc<Self>) {
         let (env, after, nobody) = (&self.env, self.config.level_after, BTreeSet::new());
         let raise_after = async |running| {
-            if self.cluster.group().is_some_and(|group| group.leading_term().is_some())
+            if self.cluster.group().is_some_and(|group| group.leads())
                 && let Err(error) = raise(&self, running, &nobody).await
             {
                 tracing::debug!(%error, "the feature level does not rise yet");
@@ -355,7 +345,7 @@ async fn raise(admin: &Admin, running: Duration, without: &BTreeSet<NodeId>) -> 
     let to = to.min(planned.to);
     admin
         .cluster
-        .propose(&Command::Cluster(ClusterCommand::RaiseLevel { to, starts }))
+        .propose(&ClusterCommand::RaiseLevel { to, starts }.into())
         .await?
         .into_result()?;
     tracing::info!(%to, "the cluster has risen to a feature level");

@@ -13,8 +13,7 @@ use prost::Message;
 use super::Admin;
 pub use crate::hosts::BUCKET_BOUNDS_US;
 use crate::hosts::Times;
-use crate::peers::calls::{Call, Callee, Tag};
-use crate::peers::links::Lane;
+use crate::peers::calls::Callee;
 
 /// Longest wait for another shard, and twice that for a node: an administrator waits for it.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
@@ -23,13 +22,6 @@ const ANSWER_MAX: Duration = Duration::from_millis(500);
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct LoadAskV1 {}
 
-impl Call for LoadAskV1 {
-    const TAG: Tag = Tag::Load;
-    const LANE: Lane = Lane::Control;
-    type Reply = LoadV1;
-}
-
-/// The counters of a node or shard.
 #[derive(Clone, PartialEq, Message)]
 pub struct LoadV1 {
     /// For how long it has run, in microseconds.
@@ -43,10 +35,8 @@ pub struct LoadV1 {
     pub shards: Vec<u32>,
 }
 
-/// The counters of one volume on one shard.
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeLoadV1 {
-    /// The volume's group.
     #[prost(uint64, tag = "1")]
     pub group_id: u64,
     #[prost(uint32, tag = "2")]
@@ -54,7 +44,6 @@ pub struct VolumeLoadV1 {
     /// `None`, like `writes`, unless the volume is attached through this shard.
     #[prost(message, optional, tag = "3")]
     pub reads: Option<CommandsV1>,
-    /// Hosts' writes.
     #[prost(message, optional, tag = "4")]
     pub writes: Option<CommandsV1>,
     /// How long its requests have waited for their turn on this shard's pool, all added up.
@@ -94,7 +83,6 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The counters of this shard.
 pub fn of_shard(admin: &Admin) -> LoadV1 {
     let shard = admin.links.identity().shard.0;
     let blank = |id: GroupId| VolumeLoadV1 { group_id: id.0, shard, ..Default::default() };

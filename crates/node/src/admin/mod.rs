@@ -2,8 +2,7 @@
 //! and the control plane ask for these.
 
 mod accept_loss;
-mod backup_metrics;
-mod level;
+pub(crate) mod level;
 pub mod load;
 mod metrics;
 pub mod security;
@@ -16,8 +15,7 @@ use std::time::Duration;
 use ballast_block::{DiskClass, GroupId, NodeId, NodeShard, ReplicaId, ShardId};
 use ballast_cluster::backups::calendar::time_zone;
 use ballast_cluster::health::{Observation, WatchV1};
-use ballast_cluster::pools::PoolCommand;
-use ballast_cluster::{ClusterState, Command, InTheWay, PoolState};
+use ballast_cluster::{ClusterState, InTheWay, PoolState};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::pool::{Pool, RecoveryReport};
@@ -115,12 +113,10 @@ impl Admin {
         })
     }
 
-    /// The cluster's state as this node knows it.
     pub fn cluster_state(&self) -> std::cell::Ref<'_, ClusterState> {
         self.cluster.state()
     }
 
-    /// The cluster's nodes.
     pub fn members(&self) -> Members {
         self.cluster.members()
     }
@@ -166,13 +162,10 @@ impl Admin {
     pub async fn report_failure(&self) {
         self.stopping.send_replace(true);
         let id = self.links.identity().pool;
-        let space = self.cluster.state().pool(id).map(|pool| pool.space);
-        let Some(space) = space else { return };
-        let failed =
-            Command::Pool(PoolCommand::Report { pool: id, space, state: PoolState::Failed });
+        let Some(pool) = self.cluster.state().pool(id).copied() else { return };
         tokio::select! {
             biased;
-            _ = self.cluster.propose(&failed) => {}
+            _ = self.cluster.report_pool(&pool, PoolState::Failed) => {}
             () = self.env.sleep(FAILURE_REPORT_MAX) => {}
         }
     }
@@ -187,10 +180,7 @@ impl Admin {
             of_shard.filter(|pool| pool.state == PoolState::Ok).copied().collect()
         };
         for pool in pools {
-            let (id, space) = (pool.id, pool.space);
-            let failed =
-                Command::Pool(PoolCommand::Report { pool: id, space, state: PoolState::Failed });
-            if self.cluster.propose(&failed).await.is_err() {
+            if self.cluster.report_pool(&pool, PoolState::Failed).await.is_err() {
                 return false;
             }
         }
@@ -222,7 +212,6 @@ impl Admin {
         report.ok_or_else(|| refused(format!("{shard} does not serve")))
     }
 
-    /// This shard's own report.
     pub fn report(&self, cover: Cover) -> NodeReportV1 {
         let mut report = self.groups.report(cover);
         for replica in
@@ -247,7 +236,7 @@ impl Admin {
         report.pool_outgrown = geometry.is_outgrown_by(disk.bytes);
         report.write_micros = self.pool.symptoms().write_time.map(|time| time.as_micros() as u64);
         report.nbd_addresses = self.hosts.nbd_addresses().iter().map(ToString::to_string).collect();
-        report.nvme_address = self.hosts.nvme_portal().address;
+        report.nvme_address = self.hosts.nvme_portal();
         if cover == Cover::All && self.cluster.member().is_some() {
             let security = report.security.insert(self.config.security.report(report.wall_ms));
             security.exposure = Some(self.config.exposure.clone());
@@ -268,7 +257,6 @@ impl Admin {
         self.disk.set(disk);
     }
 
-    /// What was last noted of the pool's disk.
     pub(crate) fn disk(&self) -> DiskNow {
         self.disk.get()
     }
@@ -278,7 +266,6 @@ impl Admin {
         self.watch.replace(Some(watch));
     }
 
-    /// What scrubbing has found on the pool.
     pub fn scrubbed(&self) -> ScrubNow {
         self.repair.scrubbed()
     }

@@ -12,8 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_block::VolumeId;
+use ballast_cluster::pools::PoolCommand;
 use ballast_cluster::volumes::VolumeCommand;
-use ballast_cluster::{ClusterState, Command, Reply};
+use ballast_cluster::{ClusterState, Command, Pool, PoolState, Reply};
 use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_raft_store::types::LogId;
@@ -26,13 +27,10 @@ pub use self::member::ProposeClusterError;
 pub(crate) use self::member::{ClusterCallV1, ClusterFoundingV1, ClusterMember, cluster_replica};
 pub use self::members::Members;
 use crate::config::NodeConfig;
-use crate::peers::connection::PeerError;
 
 /// One shard's handle on the cluster group.
 pub enum ClusterGroup {
-    /// On shard 0.
     Member(ClusterMember),
-    /// On the others.
     Copy(ClusterCopy),
 }
 
@@ -43,7 +41,6 @@ pub(crate) enum Changes {
 }
 
 impl Changes {
-    /// Marks all changes so far as seen.
     pub(crate) fn seen(&mut self) {
         match self {
             Self::Applied(applied) => drop(applied.borrow_and_update()),
@@ -129,12 +126,18 @@ impl ClusterGroup {
         Ok(())
     }
 
-    /// Proposes a peer's command, if the member here leads.
-    pub(crate) async fn answer_proposal(
+    /// Proposes a command for a caller whose next round repeats it if it has had no effect.
+    pub(crate) async fn try_propose(&self, command: impl Into<Command>) {
+        let _ = self.propose(&command.into()).await;
+    }
+
+    /// Records the state of a pool, and leaves its space as it is on record.
+    pub(crate) async fn report_pool(
         &self,
-        call: ClusterCallV1,
-    ) -> Result<ClusterCallV1, PeerError> {
-        Ok(self.member().ok_or(PeerError::ReplicaNotHere)?.propose_here(call.bytes).await)
+        pool: &Pool,
+        state: PoolState,
+    ) -> Result<Reply, ProposeClusterError> {
+        self.propose(&PoolCommand::Report { pool: pool.id, space: pool.space, state }.into()).await
     }
 
     /// Gets `command` applied by the group, whichever node leads, and waits until it is known here

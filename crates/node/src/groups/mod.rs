@@ -11,17 +11,17 @@
 //! | `snapshots` | snapshots, rollbacks, flattens and keys |
 //! | `damage`, `doubt` | what members ask each other after a disk has lost something |
 
-mod attachments;
-mod damage;
-mod doubt;
+pub(crate) mod attachments;
+pub(crate) mod damage;
+pub(crate) mod doubt;
 mod events;
-mod leadership;
+pub(crate) mod leadership;
 mod lifecycle;
-mod membership;
+pub(crate) mod membership;
 mod raft_server;
 mod report;
 mod round_robin;
-mod snapshots;
+pub(crate) mod snapshots;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,16 +43,13 @@ use tokio::sync::{Notify, watch};
 
 use self::attachments::Attachments;
 pub use self::attachments::content::ContentReply;
-pub(crate) use self::attachments::content::{ContentAskV1, RestoredAskV1};
-pub(crate) use self::attachments::leases::{COPY_LAG_MAX, CommitLeasesV1};
-pub(crate) use self::attachments::{AttachOutcome, AttachReplyV1, AttachV1, AttachmentV1};
+pub(crate) use self::attachments::leases::COPY_LAG_MAX;
+pub(crate) use self::attachments::{AttachOutcome, AttachV1};
 use self::damage::fetch::Unserved;
 pub(crate) use self::damage::fetch::{NoCopy, Told};
-pub(crate) use self::damage::forgotten::{answer_forgotten, answer_log_end};
 pub(crate) use self::doubt::{AcceptLossV1, AcceptedLossV1};
 pub(crate) use self::leadership::calls::LeaderCall;
 pub use self::leadership::calls::LeaseError;
-pub(crate) use self::leadership::quiesce::answer_sleep;
 pub use self::leadership::{MoveLeaderV1, Moved};
 pub(crate) use self::leadership::{MovedV1, TakeLeadV1, hand_over};
 use self::lifecycle::registration::Registration;
@@ -62,11 +59,8 @@ pub(crate) use self::report::ReportAskV1;
 pub(crate) use self::round_robin::RoundRobin;
 pub(crate) use self::snapshots::flattening::{DeepClones, DeletedBases};
 use self::snapshots::holds::Reservations;
-pub(crate) use self::snapshots::holds::{EndHoldV1, HoldV1, PrepareHoldV1};
 pub use self::snapshots::holds::{Held, Leader};
 pub use self::snapshots::queries::ChangedAskV1;
-pub(crate) use self::snapshots::queries::SnapshotBytesAskV1;
-pub(crate) use self::snapshots::rewrite_cost::CostAskV1;
 pub use self::snapshots::rewrite_cost::{check_room_beside, running_beside};
 pub(crate) use self::snapshots::{Rewrites, Snapshots};
 use crate::cluster_group::ClusterGroup;
@@ -100,7 +94,6 @@ pub struct Groups {
     logged_as_inactive: RefCell<BTreeSet<ReplicaId>>,
     /// Volume groups that are being started right now.
     changing: RefCell<BTreeSet<GroupId>>,
-    /// Notified when a volume group has started.
     started: Notify,
     /// The loops that follow what the volume groups apply.
     subscribers: RefCell<Vec<Rc<Triggers<GroupId>>>>,
@@ -173,7 +166,6 @@ impl Groups {
         self.cluster.group().cloned().into_iter().chain(volume_groups).collect()
     }
 
-    /// The volume group's member on this shard, if it runs.
     pub(crate) fn volume_group(&self, group_id: GroupId) -> Option<VolumeGroup> {
         self.volume_groups.borrow().get(&group_id).cloned()
     }
@@ -198,7 +190,6 @@ impl Groups {
         queue.take(self.env.now())
     }
 
-    /// The ids of all volume groups that run on this shard.
     fn running_ids(&self) -> Vec<GroupId> {
         self.volume_groups.borrow().keys().copied().collect()
     }
@@ -227,7 +218,6 @@ impl Groups {
         }
     }
 
-    /// This shard.
     pub fn place(&self) -> NodeShard {
         self.config.node.at(self.shard)
     }
@@ -244,7 +234,7 @@ impl Groups {
     /// The other shards that may have a member of the group. A log that has lost entries names too
     /// few, or none, so the cluster's records or the configuration add to it.
     pub(crate) fn other_places(&self, group: &Group) -> Vec<NodeShard> {
-        let recorded = match group.replica().group_id() {
+        let recorded = match group.id() {
             GroupId::CLUSTER => self.cluster.members().ids().map(NodeId::first_shard).collect(),
             group_id => self.recorded_places(group_id),
         };

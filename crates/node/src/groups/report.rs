@@ -23,8 +23,7 @@ use prost::Message;
 
 use super::Groups;
 use super::snapshots::{bases, keys};
-use crate::peers::calls::{Call, Callee, Tag};
-use crate::peers::links::Lane;
+use crate::peers::calls::Callee;
 
 /// Above this many groups, counting their leaders takes longer than the rest of a short report.
 const MANY_GROUPS: usize = 256;
@@ -123,8 +122,7 @@ impl Groups {
             report.size = state.size();
             report.rewrite = member.progress().map(rewrite_report);
             report.key = keys::report(self, member);
-            let waits =
-                self.space.table().waits(member.group().replica().group_id(), self.env.now());
+            let waits = self.space.table().waits(member.group_id(), self.env.now());
             report.waits_ms = waits.as_millis() as u64;
             let writer = |writer: Writer| WriterV1 {
                 node: writer.node.0,
@@ -253,7 +251,6 @@ fn voters_in_force(members: &StoredMembership, applied_index: u64) -> Vec<u64> {
     last.iter().filter(|id| before.iter().all(|config| config.contains(id))).copied().collect()
 }
 
-/// Which replicas a report is to cover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cover {
     /// The time of such a report grows with the number of replicas.
@@ -278,12 +275,6 @@ pub(crate) struct ReportAskV1 {
     /// Another shard of the receiver's node, which is to be asked in its place.
     #[prost(uint32, optional, tag = "2")]
     pub(crate) shard: Option<u32>,
-}
-
-impl Call for ReportAskV1 {
-    const TAG: Tag = Tag::NodeReport;
-    const LANE: Lane = Lane::Control;
-    type Reply = NodeReportV1;
 }
 
 impl From<Cover> for ReportAskV1 {

@@ -10,7 +10,7 @@ pub(crate) mod job_rate;
 mod meters;
 mod nbd;
 mod nvme;
-mod operate;
+pub(crate) mod operate;
 mod repeats;
 mod socket;
 mod throttle;
@@ -67,11 +67,9 @@ pub struct Hosts {
     meters: Meters,
     throttles: Rc<Throttles>,
     repeats: Repeats,
-    /// NBD clients connected now.
     nbd_connections: Cell<usize>,
     nbd_sessions: Sessions,
     nbd_sizes: SizesTold,
-    /// Notified whenever a connection closes.
     closed: Notify,
     nvme: nvme::Paths,
     request_memory: Rc<RequestMemory>,
@@ -110,7 +108,6 @@ impl Hosts {
         })
     }
 
-    /// The task that accepts NBD clients at `listener`.
     pub(crate) fn serve_nbd(
         self: &Rc<Self>,
         listener: AnyListener,
@@ -208,7 +205,7 @@ impl Hosts {
         let Some(term) = member.group().leading_term().filter(|_| !is_read) else {
             return member.execute(origin, operation).await;
         };
-        let key = (member.group().replica().group_id(), term, origin.attachment, origin.request);
+        let key = (member.group_id(), term, origin.attachment, origin.request);
         let _attempt = self.repeats.begin(key).await.ok_or(ExecuteError::Stopped)?;
         match member.has_applied(&origin) {
             true => Ok(OperationReply::Done),

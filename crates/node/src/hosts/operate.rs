@@ -17,9 +17,7 @@ use ballast_volume::operation::{ExecuteError, Operation, OperationReply};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::peers::calls::{Call, Tag};
 use crate::peers::connection::PeerError;
-use crate::peers::links::Lane;
 use crate::peers::redirect::{decode_hint, encode_hint};
 
 const READ: u32 = 1;
@@ -87,13 +85,6 @@ pub struct OperateV1 {
     pub is_for_job: bool,
 }
 
-impl Call for OperateV1 {
-    const TAG: Tag = Tag::Operate;
-    const LANE: Lane = Lane::Data;
-    type Reply = OperateReplyV1;
-}
-
-/// What a host asks of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotQuery {
     Read(ByteRange),
@@ -249,7 +240,6 @@ pub fn decode(message: &OperateV1, payload: &[Bytes]) -> Result<(Origin, Operati
     Ok((origin, operation))
 }
 
-/// The result of an operation at `start` as message and payload.
 pub fn encode_reply(
     start: u64,
     result: Result<OperationReply, ExecuteError>,

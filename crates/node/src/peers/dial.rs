@@ -55,7 +55,6 @@ impl From<io::Error> for NoLink {
     }
 }
 
-/// A new connection, and the answer to its hello.
 struct Greeted {
     connection: Connection,
     reader: FrameReader<ReadHalf<Secured<AnyStream>>>,
@@ -254,7 +253,7 @@ impl Dialler {
         self.links.share_reach(self.to);
         if both {
             tracing::info!(node = %self.to, %address, "link up");
-            self.handler.link_up(&peer);
+            self.handler.link_up();
         }
     }
 

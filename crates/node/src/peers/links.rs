@@ -110,8 +110,8 @@ pub trait Handler: 'static {
         reply: Box<dyn Fn(Bytes)>,
     ) -> LocalBoxFuture<'static, Result<(), PeerError>>;
 
-    /// A link to `peer` came up (again).
-    fn link_up(&self, peer: &Identity);
+    /// A link came up (again).
+    fn link_up(&self);
 
     fn link_down(&self, peer: NodeShard);
 }
@@ -159,22 +159,20 @@ impl Links {
         channels: Rc<ShardChannels>,
         security: Arc<Security>,
     ) -> Rc<Self> {
-        let (peers, accepted) = (RefCell::default(), RefCell::default());
-        let identity = Cell::new(identity);
         Rc::new(Self {
             env,
-            identity,
+            identity: Cell::new(identity),
             buffers,
             queued: Rc::default(),
             channels,
             security,
-            peers,
+            peers: RefCell::default(),
             dialling: RefCell::default(),
             tried: Notify::new(),
             addresses: Addresses::default(),
             turned_away: RefCell::default(),
             met_other_creation: Cell::default(),
-            accepted,
+            accepted: RefCell::default(),
         })
     }
 
@@ -224,10 +222,14 @@ impl Links {
 
     /// Bytes that wait in the longest queue to a peer.
     pub fn queued_bytes_max(&self) -> usize {
+        self.connections().iter().map(Connection::queued_bytes).max().unwrap_or(0)
+    }
+
+    /// Those that this shard has dialled, and then those that it has accepted.
+    fn connections(&self) -> Vec<Connection> {
         let (peers, accepted) = (self.peers.borrow(), self.accepted.borrow());
         let dialled = peers.values().flat_map(|peer| peer.connections.values());
-        let all = dialled.chain(accepted.iter());
-        all.map(|connection| connection.queued_bytes()).max().unwrap_or(0)
+        dialled.chain(accepted.iter()).cloned().collect()
     }
 
     /// Calls a peer, and waits at most `limit` for its reply.
@@ -287,7 +289,7 @@ impl Links {
         call: &C,
         limit: Duration,
     ) -> Option<C::Reply> {
-        let answer = self.channels.call(shard, group_id, C::TAG.message(call));
+        let answer = self.channels.call(shard, group_id, call.body());
         decode(timeout(&self.env, limit, answer).await??).ok()
     }
 
@@ -391,9 +393,7 @@ impl Links {
     /// Whether a frame has recently arrived from that process of `peer`.
     pub(crate) fn hears(&self, peer: NodeShard, process: u64) -> bool {
         let now = self.env.now();
-        let (peers, accepted) = (self.peers.borrow(), self.accepted.borrow());
-        let dialled = peers.values().flat_map(|peer| peer.connections.values());
-        dialled.chain(accepted.iter()).any(|one| {
+        self.connections().iter().any(|one| {
             let is_heard = !one.is_closed() && now.since(one.last_heard()) < HEARD_WITHIN;
             is_heard && one.peer() == Some((peer, process))
         })
@@ -406,13 +406,8 @@ impl Links {
     }
 
     fn close_where(&self, is_meant: impl Fn(NodeShard, u64) -> bool) {
-        let (peers, accepted) = (self.peers.borrow(), self.accepted.borrow());
-        let dialled = peers.values().flat_map(|peer| peer.connections.values());
-        let all = dialled.chain(accepted.iter());
-        let meant =
-            all.filter(|one| one.peer().is_some_and(|(place, process)| is_meant(place, process)));
-        let meant: Vec<Connection> = meant.cloned().collect();
-        drop((peers, accepted));
+        let mut meant = self.connections();
+        meant.retain(|one| one.peer().is_some_and(|(place, process)| is_meant(place, process)));
         meant.iter().for_each(Connection::close);
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ballast_block::checksum::crc32;
 use ballast_block::{GroupId, ReplicaId};
+use ballast_cluster::health::StallV1;
 use ballast_cluster::limits::LARGE_STATE_BYTES_MAX;
 use ballast_env::Env;
 use ballast_env::clock::Instant;
@@ -15,10 +16,10 @@ use ballast_raft_store::replica::{HiddenV1, Pin, SnapshotV1};
 use bytes::Bytes;
 use prost::Message;
 
-use super::calls::{Call, Callee, Tag, refused};
+use super::calls::{Callee, refused};
 use super::connection::PeerError;
-use super::links::{Lane, Links};
-use super::stalls::{Stall, Stalls};
+use super::links::Links;
+use super::stalls::Stalls;
 use crate::limits::STATE_PART_BYTES;
 
 /// Longest wait for one part, which its sender has in memory.
@@ -59,19 +60,13 @@ pub struct OfferV1 {
 }
 
 /// Pins that are being pulled by peers, by transfer id.
+#[derive(Default)]
 pub struct Transfers {
     pins: RefCell<BTreeMap<u64, Rc<Pin>>>,
     /// The states of those that come in parts.
     states: RefCell<BTreeMap<u64, Bytes>>,
-    next: Cell<u64>,
+    last_id: Cell<u64>,
     stalls: RefCell<Stalls>,
-}
-
-impl Default for Transfers {
-    fn default() -> Self {
-        let (pins, states, stalls) = Default::default();
-        Self { pins, states, next: Cell::new(1), stalls }
-    }
 }
 
 impl Transfers {
@@ -79,11 +74,11 @@ impl Transfers {
         self.pins.borrow().get(&transfer).cloned()
     }
 
-    pub(crate) fn answer_part(&self, env: &Env, ask: PartAskV1) -> Result<PartV1, PeerError> {
+    pub(crate) fn answer_part(&self, env: &Env, ask: PartAskV1) -> Result<Bytes, PeerError> {
         let states = self.states.borrow();
         let state = states.get(&ask.transfer).ok_or_else(|| refused("the offer is over"))?;
         let start = ask.offset.min(state.len() as u64) as usize;
-        Ok(PartV1 { bytes: state.slice(start..state.len().min(start + part_bytes(env))) })
+        Ok(state.slice(start..state.len().min(start + part_bytes(env))))
     }
 
     /// Drops pins that fill the pool, because host writes take priority over a resync. The peer
@@ -97,7 +92,7 @@ impl Transfers {
         self.stalls.borrow_mut()
     }
 
-    pub(crate) fn stalled(&self, group_id: GroupId, now: Instant) -> Vec<Stall> {
+    pub(crate) fn stalled(&self, group_id: GroupId, now: Instant) -> Vec<StallV1> {
         self.stalls.borrow().of(group_id, |id| self.get(id).is_some(), now)
     }
 
@@ -107,8 +102,8 @@ impl Transfers {
         to: ReplicaId,
         now: Instant,
     ) -> RunningTransfer {
-        let id = self.next.get();
-        self.next.set(id + 1);
+        let id = self.last_id.get() + 1;
+        self.last_id.set(id);
         self.stalls().forget(|id| self.get(id).is_some(), now);
         self.stalls().offered((pin.replica().group_id(), to), id, now);
         self.pins.borrow_mut().insert(id, pin);
@@ -163,18 +158,6 @@ pub(crate) struct PartAskV1 {
     offset: u64,
 }
 
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct PartV1 {
-    #[prost(bytes = "bytes", tag = "1")]
-    bytes: Bytes,
-}
-
-impl Call for PartAskV1 {
-    const TAG: Tag = Tag::StatePart;
-    const LANE: Lane = Lane::Data;
-    type Reply = PartV1;
-}
-
 /// The most bytes of a state that one frame takes.
 pub(super) fn part_bytes(env: &Env) -> usize {
     env.knob(Knob::StatePartBytes, STATE_PART_BYTES)
@@ -193,7 +176,7 @@ pub(crate) async fn state_of(
     let mut state = Vec::with_capacity(parts.bytes as usize);
     while (state.len() as u64) < parts.bytes {
         let ask = PartAskV1 { transfer: offer.transfer, offset: state.len() as u64 };
-        match links.ask(sender, &ask, PART_MAX).await?.bytes {
+        match links.ask(sender, &ask, PART_MAX).await? {
             part if part.is_empty() => break,
             part => state.extend_from_slice(&part),
         }

@@ -22,9 +22,8 @@ use super::messages::ChangeV1;
 use super::{Finding, Repair, scrub};
 use crate::groups::catch_up;
 use crate::limits::{SCRUB_FINDINGS_MAX, VOLUME_BLOCKS_MAX};
-use crate::peers::calls::{Call, Callee, Tag, refused};
+use crate::peers::calls::{Callee, refused};
 use crate::peers::connection::PeerError;
-use crate::peers::links::Lane;
 
 /// Longest wait for a reply: the peer may have to catch up with the caller, read a MiB from a busy
 /// disk, and repair it.
@@ -62,12 +61,6 @@ impl StretchAskV1 {
     }
 }
 
-impl Call for StretchAskV1 {
-    const TAG: Tag = Tag::Stretch;
-    const LANE: Lane = Lane::Data;
-    type Reply = StretchV1;
-}
-
 /// A replica's block versions in a range, and the result of reading them.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct StretchV1 {
@@ -96,7 +89,6 @@ pub(crate) struct StretchV1 {
 /// A replica, and where it is.
 pub(crate) type Member = (NodeShard, ReplicaId);
 
-/// Why a replica was not compared, or not read.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub(crate) enum CompareError {
     #[error("its replica is being resynced")]
@@ -240,7 +232,6 @@ fn differing(before: &Stretch, theirs: &Stretch, after: &Stretch, range: &Range<
     blocks.iter().filter(differs).copied().collect()
 }
 
-/// The result of comparing a stretch with another replica.
 #[derive(Debug, Default)]
 pub(crate) struct Compared {
     pub(crate) blocks: Vec<u64>,
@@ -321,7 +312,6 @@ impl Difference {
     }
 }
 
-/// Collects every replica's version of a block.
 pub(crate) async fn sides(repair: &Repair, group_id: GroupId, block: u64) -> Difference {
     let wanted = StretchAskV1::of(block..block + 1);
     let mut sides = Vec::new();

@@ -8,9 +8,7 @@ use ballast_raft_store::replica::{
 use bytes::Bytes;
 use prost::Message;
 
-use crate::peers::calls::{Call, Tag};
 use crate::peers::connection::PeerError;
-use crate::peers::links::Lane;
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct ResyncPageAskV1 {
@@ -35,12 +33,6 @@ pub struct ResyncPageAskV1 {
     /// How many more bytes the asker can stage. Without them it gets no further round of a move.
     #[prost(uint64, tag = "7")]
     pub room: u64,
-}
-
-impl Call for ResyncPageAskV1 {
-    const TAG: Tag = Tag::ResyncPage;
-    const LANE: Lane = Lane::Data;
-    type Reply = ResyncPageV1;
 }
 
 impl ResyncPageAskV1 {
@@ -88,7 +80,6 @@ pub struct ChangeV1 {
     pub damaged: bool,
 }
 
-/// The snapshots that come with a pin.
 pub fn decode_snapshots(list: &[SnapshotV1]) -> Result<Snapshots, PeerError> {
     SnapshotV1::snapshots(list)
         .ok_or_else(|| PeerError::Refused("a snapshot's id is damaged".into()))
@@ -113,7 +104,6 @@ pub fn encode_page(page: DiffPage) -> (ResyncPageV1, Vec<Bytes>) {
     (ResyncPageV1 { records: records.collect(), next: page.next, partly }, payload)
 }
 
-/// The reverse of [`encode_page`].
 pub fn decode_page(page: ResyncPageV1, payload: &[Bytes]) -> Result<DiffPage, PeerError> {
     let mut blocks = payload.first().cloned().unwrap_or_default();
     let mut records = Vec::with_capacity(page.records.len());

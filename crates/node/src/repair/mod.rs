@@ -3,12 +3,12 @@
 //!
 //! Owns the running transfers and the scrub findings. Never changes the members of a group.
 
-mod compare;
-mod messages;
+pub(crate) mod compare;
+pub(crate) mod messages;
 mod pages;
 mod progress;
 mod reach;
-mod refill;
+pub(crate) mod refill;
 mod replicas;
 mod resync;
 mod rounds;
@@ -28,7 +28,6 @@ use ballast_raft_store::pool::Pool;
 use ballast_raft_store::replica::{DamagedBlock, Replica};
 
 pub use self::compare::{Difference, Side};
-pub(crate) use self::messages::encode_page;
 use self::progress::Rebuilds;
 use self::refill::LentPins;
 use self::resync::{Awaited, Incoming};
@@ -45,17 +44,15 @@ use crate::pace::Pace;
 use crate::peers::links::Links;
 use crate::peers::transfers::Transfers;
 
-/// How often logs are checked against their retention bound.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's resync totals since it started.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Resyncs {
     /// Bytes that its replicas pulled.
     pub received: u64,
     /// Bytes that peers pulled from it.
     pub sent: u64,
-    /// Resyncs installed here.
     pub installed: u64,
 }
 
@@ -77,9 +74,7 @@ pub struct Repair {
     /// The resyncs that peers are pulling from here.
     rebuilds: Rebuilds,
     rounds: RefCell<Rounds>,
-    resync_received: Cell<u64>,
-    resync_sent: Cell<u64>,
-    resyncs: Cell<u64>,
+    resyncs: Cell<Resyncs>,
 }
 
 impl Repair {
@@ -105,9 +100,7 @@ impl Repair {
             scrubs: Scrubs::load(&context.pool),
             rebuilds: Rebuilds::default(),
             rounds: RefCell::default(),
-            resync_received: Cell::new(0),
-            resync_sent: Cell::new(0),
-            resyncs: Cell::new(0),
+            resyncs: Cell::default(),
         })
     }
 
@@ -116,11 +109,7 @@ impl Repair {
     }
 
     pub(crate) fn resyncs(&self) -> Resyncs {
-        Resyncs {
-            received: self.resync_received.get(),
-            sent: self.resync_sent.get(),
-            installed: self.resyncs.get(),
-        }
+        self.resyncs.get()
     }
 
     /// Replaces each damaged block with a peer's copy. Returns whether all were repaired.

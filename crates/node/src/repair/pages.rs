@@ -10,17 +10,16 @@ use ballast_env::knobs::Knob;
 use ballast_raft_store::replica::{
     DamagedBlock, DiffChange, DiffPage, Pin, ReadError, Replica, ResyncError,
 };
+use bytes::Bytes;
 
 use super::messages::ResyncPageAskV1;
-use super::progress::Given;
-use super::{Repair, progress, rounds};
-use crate::counter;
+use super::{Repair, Resyncs, progress, rounds};
 use crate::groups::NoCopy;
 use crate::limits::RESYNC_PAGE_BYTES_MAX;
 use crate::pace::Copying;
 use crate::peers::calls::refused;
 use crate::peers::connection::PeerError;
-use crate::peers::transfers::{PartAskV1, PartV1};
+use crate::peers::transfers::PartAskV1;
 use crate::peers::wire::Frame;
 
 /// Most attempts to repair the blocks of one page. Damage may recur, or a block may have been
@@ -51,13 +50,13 @@ impl Repair {
         }
         let bytes = page_bytes(&page);
         self.pace_page(copying, bytes).await;
-        counter::add(&self.resync_sent, bytes);
-        progress::note(self, &pin, &Given { to: call.from, ask, bytes, next: page.next });
+        self.resyncs.update(|all| Resyncs { sent: all.sent + bytes, ..all });
+        progress::note(self, &pin, call.from, ask, &page);
         self.rounds.borrow_mut().note_sent(call.from, bytes);
         Ok(page)
     }
 
-    pub(crate) fn answer_part(&self, ask: PartAskV1) -> Result<PartV1, PeerError> {
+    pub(crate) fn answer_part(&self, ask: PartAskV1) -> Result<Bytes, PeerError> {
         self.transfers.answer_part(&self.env, ask)
     }
 
@@ -193,7 +192,6 @@ pub(super) fn changed(pin: &Pin) -> u64 {
     pin.bytes_written_since().min(replica.used_bytes_max() + replica.history_bytes())
 }
 
-/// The payload of a page, in bytes.
 pub(super) fn page_bytes(page: &DiffPage) -> u64 {
     let bytes = page.records.iter().map(|record| match &record.change {
         DiffChange::Hole | DiffChange::Damaged { .. } => 0,

@@ -6,8 +6,6 @@ use ballast_raft_store::pool::SpaceReport;
 use prost::Message;
 
 use crate::limits::SPACE_SPREAD_MS_MAX;
-use crate::peers::calls::{Call, Tag};
-use crate::peers::links::Lane;
 
 /// How often a pool that is written to sends its space report.
 pub const TELL_INTERVAL: Duration = Duration::from_millis(200);
@@ -37,12 +35,6 @@ pub struct SpaceReportV1 {
     pub spread_ms: Option<u64>,
 }
 
-impl Call for SpaceReportV1 {
-    const TAG: Tag = Tag::SpaceReport;
-    const LANE: Lane = Lane::Control;
-    type Reply = ();
-}
-
 impl SpaceReportV1 {
     /// The report of a pool on whose credit as many as `leaders` shards draw.
     pub(super) fn new(pool: SpaceReport, leaders: u32) -> Self {
@@ -56,7 +48,6 @@ impl SpaceReportV1 {
         report
     }
 
-    /// The time until the next report.
     pub(super) fn interval(&self) -> Duration {
         if self.full || self.credit < CREDIT_SHORT { TELL_INTERVAL_SHORT } else { TELL_INTERVAL }
     }

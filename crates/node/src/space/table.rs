@@ -34,7 +34,6 @@ use crate::limits::{NO_SPACE_SECONDS_MAX, SPACE_AHEAD_MS};
 /// Older reports are ignored: the node lags or is gone.
 const FRESH_MAX: Duration = Duration::from_secs(2);
 
-/// Minimum time between two scans of the queue.
 const SERVE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Credit that a write leaves if it overtakes others, in bytes: more than any of them needs.
@@ -92,22 +91,26 @@ impl Shares {
     }
 }
 
-/// The space reports of all nodes, and the reservations against them.
+/// What a reservation checks and charges.
+#[derive(Default)]
+struct Ledger {
+    heard: BTreeMap<NodeShard, NodeSpace>,
+    shares: Shares,
+    paces: Paces,
+}
+
 pub struct SpaceTable {
-    heard: RefCell<BTreeMap<NodeShard, NodeSpace>>,
-    shares: RefCell<Shares>,
-    paces: RefCell<Paces>,
+    ledger: RefCell<Ledger>,
+
     /// Bytes reserved on each node for writes that wait to be proposed.
     kept: RefCell<BTreeMap<NodeShard, u64>>,
     pub(super) queue: RefCell<SpaceQueue>,
-    /// When the queue was last scanned.
     served: Cell<Instant>,
     /// How long a write that adds blocks waits for a full pool.
     patience: Duration,
 }
 
 impl NodeSpace {
-    /// Whether the report is recent enough to use.
     fn counts(&self, now: Instant) -> bool {
         now.since(self.at) <= FRESH_MAX
     }
@@ -142,12 +145,12 @@ impl NodeSpace {
 impl SpaceTable {
     /// Knows of no node yet. `patience`: how long a write that adds blocks waits for a full pool.
     pub fn new(patience: Duration) -> Self {
-        let (heard, shares, paces, kept, queue, served) = Default::default();
-        Self { heard, shares, paces, kept, queue, served, patience }
+        let (ledger, kept, queue, served) = Default::default();
+        Self { ledger, kept, queue, served, patience }
     }
 
     pub fn note(&self, node: NodeShard, report: SpaceReportV1, now: Instant) {
-        let mut heard = self.heard.borrow_mut();
+        let heard = &mut self.ledger.borrow_mut().heard;
         let old = heard.get(&node);
         let (next, last) = old.map_or((now, now), |old| (old.next, old.last));
         let refuses = report.full && old.is_some_and(|old| old.refuses);
@@ -161,7 +164,6 @@ impl SpaceTable {
         nodes.iter().for_each(|node| *kept.entry(*node).or_default() += bytes);
     }
 
-    /// The reverse of [`Self::keep`].
     pub(super) fn let_go(&self, nodes: &[NodeShard], bytes: u64) {
         let mut kept = self.kept.borrow_mut();
         nodes.iter().for_each(|node| *kept.get_mut(node).expect("it was kept") -= bytes);
@@ -170,7 +172,7 @@ impl SpaceTable {
     /// Drops the report of a node whose link is down, so that writes do not wait for it. The node
     /// reports again as soon as it is back.
     pub fn remove(&self, node: NodeShard) {
-        self.heard.borrow_mut().remove(&node);
+        self.ledger.borrow_mut().heard.remove(&node);
     }
 
     /// Writes that wait because a pool is full.
@@ -187,7 +189,7 @@ impl SpaceTable {
 
     /// Whether any of these nodes has recently reported a full or nearly full pool.
     pub fn is_scarce(&self, nodes: &[NodeShard], now: Instant) -> bool {
-        let heard = self.heard.borrow();
+        let heard = &self.ledger.borrow().heard;
         let mut counted =
             nodes.iter().filter_map(|node| heard.get(node)).filter(|one| one.counts(now));
         counted.any(|one| one.report.full || one.report.rest.is_some())
@@ -195,15 +197,14 @@ impl SpaceTable {
 
     /// Credits a volume's share with `bytes` of live data that it has freed.
     pub fn give_back(&self, group_id: GroupId, bytes: u64) {
-        self.shares.borrow_mut().give_back(group_id, bytes);
+        self.ledger.borrow_mut().shares.give_back(group_id, bytes);
     }
 
     /// Reserves space for a write on all of these nodes that have a recent report, or on none.
     /// Only a volume within its share overtakes the writes that are queued for one of them.
     pub fn reserve(&self, nodes: &[NodeShard], claim: SpaceClaim, now: Instant) -> Reservation {
-        let mut heard = self.heard.borrow_mut();
-        let (mut shares, mut paces) = (self.shares.borrow_mut(), self.paces.borrow_mut());
-        let queue = self.queue.borrow();
+        let (mut ledger, queue) = (self.ledger.borrow_mut(), self.queue.borrow());
+        let Ledger { heard, shares, paces } = &*ledger;
         let SpaceClaim { group_id, ask } = claim;
         let mut reservation = Reservation::Taken;
         for node in nodes {
@@ -219,7 +220,7 @@ impl SpaceTable {
             }
         }
         if reservation == Reservation::Taken {
-            charge(&mut heard, (&mut shares, &mut paces), nodes, claim, now);
+            charge(&mut ledger, nodes, claim, now);
         }
         reservation
     }
@@ -235,16 +236,12 @@ impl SpaceTable {
     /// not block writes to other nodes.
     fn serve(&self, now: Instant) {
         self.served.set(now);
-        let mut heard = self.heard.borrow_mut();
-        let (mut shares, mut paces) = (self.shares.borrow_mut(), self.paces.borrow_mut());
-        let mut queue = self.queue.borrow_mut();
+        let (mut ledger, mut queue) = (self.ledger.borrow_mut(), self.queue.borrow_mut());
         let mut awaited = BTreeSet::new();
         queue.remove_absent(now);
         for waiter in queue.present() {
             if waiter.answer.get().is_none() {
-                let tables = (&mut *heard, &mut *shares, &mut *paces, &mut awaited);
-                let answer = answer(tables, waiter, self.patience, now);
-                waiter.tell(answer);
+                waiter.tell(answer(&mut ledger, &mut awaited, waiter, self.patience, now));
             }
         }
         queue.set_awaited(awaited);
@@ -254,16 +251,13 @@ impl SpaceTable {
 /// Decides on one waiter; `None` if it must keep waiting. `awaited` has the nodes that earlier
 /// waiters are waiting for.
 fn answer(
-    (heard, shares, paces, awaited): (
-        &mut BTreeMap<NodeShard, NodeSpace>,
-        &mut Shares,
-        &mut Paces,
-        &mut BTreeSet<NodeShard>,
-    ),
+    ledger: &mut Ledger,
+    awaited: &mut BTreeSet<NodeShard>,
     waiter: &Waiter,
     patience: Duration,
     now: Instant,
 ) -> Option<Reservation> {
+    let Ledger { heard, shares, paces } = ledger;
     let SpaceRequest { bytes, adds, .. } = waiter.claim.ask;
     let (mut fits, mut in_vain) = (true, Duration::ZERO);
     let is_within_share = paces.is_within_share(waiter.claim.group_id, now);
@@ -292,7 +286,7 @@ fn answer(
     }
     // A write that fits, and is blocked only by a larger one ahead, eventually overtakes it.
     if short.is_empty() || fits && in_vain >= Duration::from_millis(SPACE_WAIT_MS_MAX) {
-        charge(heard, (shares, paces), &waiter.nodes, waiter.claim, now);
+        charge(ledger, &waiter.nodes, waiter.claim, now);
         return Some(Reservation::Taken);
     }
     if in_vain >= Duration::from_secs(NO_SPACE_SECONDS_MAX) {
@@ -317,13 +311,8 @@ fn note_refusal(
     }
 }
 
-fn charge(
-    heard: &mut BTreeMap<NodeShard, NodeSpace>,
-    (shares, paces): (&mut Shares, &mut Paces),
-    nodes: &[NodeShard],
-    claim: SpaceClaim,
-    now: Instant,
-) {
+fn charge(ledger: &mut Ledger, nodes: &[NodeShard], claim: SpaceClaim, now: Instant) {
+    let Ledger { heard, shares, paces } = ledger;
     // Check before reserving anything: a node is listed twice while it has a replica and its
     // successor.
     for one in nodes.iter().filter_map(|node| heard.get(node)).filter(|one| one.counts(now)) {
@@ -344,15 +333,15 @@ fn charge(
 mod tests {
     use std::rc::Rc;
 
-    use ballast_block::AttachmentId;
-
-    use ballast_block::NodeId;
+    use ballast_block::{AttachmentId, NodeId, ShardId};
 
     use super::*;
     use crate::space::ASK_AGAIN;
 
     const NOW: Instant = Instant(10_000_000_000);
     const MIB: u64 = 1 << 20;
+    const NODE: NodeShard = NodeShard { node: NodeId(1), shard: ShardId(0) };
+    const OTHER: NodeShard = NodeShard { node: NodeId(2), ..NODE };
 
     fn report(credit: u64, full: bool) -> SpaceReportV1 {
         SpaceReportV1 { flag: credit > 0 && !full, credit, full, rest: None, spread_ms: None }
@@ -380,61 +369,47 @@ mod tests {
         let table = table();
         let scarce = |rest| SpaceReportV1 { rest: Some(rest), ..report(1_000 * MIB, false) };
         let neighbour = |request| SpaceClaim { group_id: GroupId(2), ..ask(request, MIB) };
-        table.note(NodeId(1).first_shard(), scarce(10 * MIB), NOW);
+        table.note(NODE, scarce(10 * MIB), NOW);
         let mut taken = 0;
-        while table.reserve(&[NodeId(1).first_shard()], ask(1, MIB), NOW) == Reservation::Taken {
+        while table.reserve(&[NODE], ask(1, MIB), NOW) == Reservation::Taken {
             taken += 1;
-            table.note(NodeId(1).first_shard(), scarce((10 - taken) * MIB), NOW);
+            table.note(NODE, scarce((10 - taken) * MIB), NOW);
         }
         assert_eq!(taken, 5, "as much as it leaves");
-        assert_eq!(
-            table.reserve(&[NodeId(1).first_shard()], overwrite(2, MIB), NOW),
-            Reservation::Taken
-        );
-        assert_eq!(
-            table.reserve(&[NodeId(1).first_shard()], neighbour(1), NOW),
-            Reservation::Taken
-        );
+        assert_eq!(table.reserve(&[NODE], overwrite(2, MIB), NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&[NODE], neighbour(1), NOW), Reservation::Taken);
         let held = enter(&table, 3, MIB, &[1]);
         table.serve(NOW);
         assert_eq!((held.answer.get(), table.held()), (None, 1));
-        assert_eq!(table.reserve(&[NodeId(1).first_shard()], ask(4, MIB), NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[NODE], ask(4, MIB), NOW), Reservation::Wait);
         table.give_back(GroupId(1), 2 * MIB);
         assert_eq!(
-            table.reserve(&[NodeId(1).first_shard()], ask(4, MIB), NOW),
+            table.reserve(&[NODE], ask(4, MIB), NOW),
             Reservation::Taken,
             "it trimmed as much"
         );
         let mut later = ask(5, 2 * MIB);
-        assert_eq!(table.reserve(&[NodeId(1).first_shard()], later, NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[NODE], later, NOW), Reservation::Wait);
         later.ask.term += 1;
-        assert_eq!(
-            table.reserve(&[NodeId(1).first_shard()], later, NOW),
-            Reservation::Taken,
-            "it was led elsewhere"
-        );
+        assert_eq!(table.reserve(&[NODE], later, NOW), Reservation::Taken, "it was led elsewhere");
         // Something was freed.
-        table.note(NodeId(1).first_shard(), report(1_000 * MIB, false), NOW);
+        table.note(NODE, report(1_000 * MIB, false), NOW);
         table.serve(NOW);
         assert_eq!(held.answer.get(), Some(Reservation::Taken));
-        table.note(NodeId(1).first_shard(), scarce(2 * MIB), NOW);
-        assert_eq!(
-            table.reserve(&[NodeId(1).first_shard()], ask(4, MIB), NOW),
-            Reservation::Taken,
-            "it begins anew"
-        );
+        table.note(NODE, scarce(2 * MIB), NOW);
+        assert_eq!(table.reserve(&[NODE], ask(4, MIB), NOW), Reservation::Taken, "it begins anew");
     }
 
     #[test]
     fn a_node_that_reports_a_full_pool_admits_only_overwrites() {
         let table = table();
-        let both = [NodeId(1).first_shard(), NodeId(2).first_shard()];
+        let both = [NODE, OTHER];
         assert_eq!(table.reserve(&both, ask(1, MIB), NOW), Reservation::Taken);
-        table.note(NodeId(2).first_shard(), report(100 * MIB, true), NOW);
+        table.note(OTHER, report(100 * MIB, true), NOW);
         assert_eq!(table.reserve(&both, ask(1, MIB), NOW), Reservation::Wait);
         let overwrites = overwrite(1, MIB);
         assert_eq!(table.reserve(&both, overwrites, NOW), Reservation::Taken);
-        assert_eq!(table.reserve(&[NodeId(1).first_shard()], ask(1, MIB), NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&[NODE], ask(1, MIB), NOW), Reservation::Taken);
         assert_eq!(table.reserve(&both, ask(1, MIB), NOW.after(FRESH_MAX * 2)), Reservation::Taken);
     }
 
@@ -442,20 +417,20 @@ mod tests {
     fn a_write_that_adds_blocks_is_held_until_space_is_freed_or_it_times_out() {
         let table = table();
         let at = |seconds| NOW.after(Duration::from_secs(seconds));
-        table.note(NodeId(1).first_shard(), report(100 * MIB, true), NOW);
+        table.note(NODE, report(100 * MIB, true), NOW);
         let held = enter(&table, 1, MIB, &[1]);
         table.serve(NOW);
         assert_eq!((held.answer.get(), table.held()), (None, 1));
         // An overwrite does not queue behind the held write.
         let overwrites = overwrite(2, MIB);
-        assert_eq!(table.reserve(&[NodeId(1).first_shard()], overwrites, NOW), Reservation::Taken);
-        table.note(NodeId(1).first_shard(), report(100 * MIB, true), at(59));
+        assert_eq!(table.reserve(&[NODE], overwrites, NOW), Reservation::Taken);
+        table.note(NODE, report(100 * MIB, true), at(59));
         table.serve(at(59));
         assert_eq!(held.answer.get(), None);
-        table.note(NodeId(1).first_shard(), report(100 * MIB, false), at(59));
+        table.note(NODE, report(100 * MIB, false), at(59));
         table.serve(at(59));
         assert_eq!((held.answer.get(), table.held()), (Some(Reservation::Taken), 0));
-        table.note(NodeId(1).first_shard(), report(100 * MIB, true), at(60));
+        table.note(NODE, report(100 * MIB, true), at(60));
         let late = enter(&table, 3, MIB, &[1]);
         table.serve(at(60));
         assert_eq!(late.answer.get(), Some(Reservation::Full), "it came at the beginning");
@@ -464,26 +439,22 @@ mod tests {
     #[test]
     fn without_credit_writes_wait_for_the_next_space_report() {
         let table = table();
-        table.note(NodeId(1).first_shard(), report(MIB / 2, false), NOW);
-        assert_eq!(table.reserve(&[NodeId(1).first_shard()], ask(1, MIB), NOW), Reservation::Wait);
-        table.remove(NodeId(1).first_shard());
-        assert_eq!(
-            table.reserve(&[NodeId(1).first_shard()], ask(1, MIB), NOW),
-            Reservation::Taken,
-            "it is gone"
-        );
-        table.note(NodeId(1).first_shard(), report(10 * MIB, false), NOW);
-        assert_eq!(table.reserve(&[NodeId(1).first_shard()], ask(1, MIB), NOW), Reservation::Taken);
+        table.note(NODE, report(MIB / 2, false), NOW);
+        assert_eq!(table.reserve(&[NODE], ask(1, MIB), NOW), Reservation::Wait);
+        table.remove(NODE);
+        assert_eq!(table.reserve(&[NODE], ask(1, MIB), NOW), Reservation::Taken, "it is gone");
+        table.note(NODE, report(10 * MIB, false), NOW);
+        assert_eq!(table.reserve(&[NODE], ask(1, MIB), NOW), Reservation::Taken);
     }
 
     /// If the credit is not renewed, writers keep slowing down and never use all of it.
     #[test]
     fn writes_slow_down_as_credit_runs_out() {
         let table = table();
-        table.note(NodeId(1).first_shard(), report(64 * MIB, false), NOW);
+        table.note(NODE, report(64 * MIB, false), NOW);
         let (mut now, mut taken, mut marks) = (NOW, 0, Vec::new());
         for _ in 0..10_000 {
-            match table.reserve(&[NodeId(1).first_shard()], ask(1, 16 << 10), now) {
+            match table.reserve(&[NODE], ask(1, 16 << 10), now) {
                 Reservation::Taken => taken += 16 << 10,
                 Reservation::Wait => now = now.after(ASK_AGAIN),
                 Reservation::Full => unreachable!("nobody said so"),
@@ -503,7 +474,7 @@ mod tests {
     #[test]
     fn credit_that_is_renewed_sooner_admits_more() {
         let admitted = |spread_ms| {
-            let (table, node) = (table(), NodeId(1).first_shard());
+            let (table, node) = (table(), NODE);
             let mut taken = 0;
             for now in (0..1000).map(|ms| NOW.after(Duration::from_millis(ms))) {
                 table.note(node, SpaceReportV1 { spread_ms, ..report(64 * MIB, false) }, now);
@@ -518,7 +489,7 @@ mod tests {
 
     #[test]
     fn a_volume_within_its_share_does_not_wait_for_a_greedy_one() {
-        let (table, node) = (table(), NodeId(1).first_shard());
+        let (table, node) = (table(), NODE);
         let small = SpaceClaim { group_id: GroupId(2), ..ask(1, 8192) };
         let (mut greedy, mut requests) = (Vec::<Rc<Waiter>>::new(), 0..);
         for now in (0..1000).map(|ms| NOW.after(Duration::from_millis(ms))) {
@@ -538,7 +509,7 @@ mod tests {
 
     #[test]
     fn a_write_that_waits_to_be_proposed_keeps_its_space() {
-        let (table, node) = (table(), NodeId(1).first_shard());
+        let (table, node) = (table(), NODE);
         table.keep(&[node], MIB);
         table.note(node, report(MIB, false), NOW);
         assert_eq!(table.reserve(&[node], ask(1, 8192), NOW), Reservation::Wait);
@@ -557,20 +528,20 @@ mod tests {
     #[test]
     fn a_large_write_gets_space_beside_small_ones() {
         let table = table();
-        table.note(NodeId(1).first_shard(), report(MIB / 2, false), NOW);
+        table.note(NODE, report(MIB / 2, false), NOW);
         let large = enter(&table, 1, MIB, &[1]);
         table.serve(NOW);
         // Neither a new write nor one queued later overtakes the large write.
-        assert_eq!(table.reserve(&[NodeId(1).first_shard()], ask(9, 4096), NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[NODE], ask(9, 4096), NOW), Reservation::Wait);
         let small = enter(&table, 2, 4096, &[1]);
         table.serve(NOW);
         assert_eq!((large.answer.get(), small.answer.get()), (None, None));
         // Writes to other nodes do not wait for it.
-        assert_eq!(table.reserve(&[NodeId(2).first_shard()], ask(9, MIB), NOW), Reservation::Taken);
-        table.note(NodeId(1).first_shard(), report(2 * MIB, false), NOW);
+        assert_eq!(table.reserve(&[OTHER], ask(9, MIB), NOW), Reservation::Taken);
+        table.note(NODE, report(2 * MIB, false), NOW);
         table.serve(NOW);
         let later = NOW.after(Duration::from_secs(2));
-        table.note(NodeId(1).first_shard(), report(2 * MIB, false), later);
+        table.note(NODE, report(2 * MIB, false), later);
         table.serve(later);
         assert_eq!(
             (large.answer.get(), small.answer.get()),
@@ -581,16 +552,16 @@ mod tests {
     #[test]
     fn a_write_that_fits_eventually_overtakes_one_that_does_not() {
         let table = table();
-        table.note(NodeId(1).first_shard(), report(MIB / 2, false), NOW);
+        table.note(NODE, report(MIB / 2, false), NOW);
         let large = enter(&table, 1, MIB, &[1]);
         let small = enter(&table, 2, 4096, &[1]);
         table.serve(NOW);
         let later = NOW.after(Duration::from_millis(SPACE_WAIT_MS_MAX));
-        table.note(NodeId(1).first_shard(), report(MIB / 2, false), later);
+        table.note(NODE, report(MIB / 2, false), later);
         table.serve(later);
         assert_eq!((large.answer.get(), small.answer.get()), (None, Some(Reservation::Taken)));
         let in_the_end = later.after(Duration::from_secs(NO_SPACE_SECONDS_MAX));
-        table.note(NodeId(1).first_shard(), report(MIB / 2, false), in_the_end);
+        table.note(NODE, report(MIB / 2, false), in_the_end);
         table.serve(in_the_end);
         assert_eq!(large.answer.get(), Some(Reservation::Full));
     }
@@ -598,20 +569,20 @@ mod tests {
     #[test]
     fn a_retried_write_keeps_its_queue_position_for_a_while() {
         let table = table();
-        table.note(NodeId(1).first_shard(), report(0, false), NOW);
+        table.note(NODE, report(0, false), NOW);
         let first = enter(&table, 1, MIB, &[1]);
         let second = enter(&table, 2, MIB, &[1]);
         table.queue.borrow_mut().leave(&first, NOW);
         let again = enter(&table, 1, MIB, &[1]);
         let soon = NOW.after(Duration::from_millis(100));
-        table.note(NodeId(1).first_shard(), report(MIB, false), soon);
+        table.note(NODE, report(MIB, false), soon);
         table.serve(soon);
         assert_eq!((again.answer.get(), second.answer.get()), (Some(Reservation::Taken), None));
         // A write that is not retried blocks no other.
         let third = enter(&table, 3, MIB, &[1]);
         table.queue.borrow_mut().leave(&third, soon);
         let later = soon.after(Duration::from_secs(2));
-        table.note(NodeId(1).first_shard(), report(MIB, false), later);
+        table.note(NODE, report(MIB, false), later);
         table.serve(later);
         assert_eq!(second.answer.get(), Some(Reservation::Taken));
     }

@@ -24,7 +24,6 @@ const LEADERLESS_MAX: Duration = Duration::from_mins(5);
 /// How long the writer of a volume is given to connect its NVMe path again, if it has one.
 const PATHS_MAX: Duration = Duration::from_secs(10);
 
-/// What a shard still waits for.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum NotInSync {
     #[error("the cluster has not accepted the pool of {0} yet: see `ballastctl status`")]
@@ -104,9 +103,7 @@ impl Upkeep {
             self.config.nvme_listen.is_some() && self.env.now().since(self.opened) < PATHS_MAX;
         let all = self.groups.volume_groups();
         let mut written = all.iter().filter(|member| member.state().writer().is_some());
-        match may_come
-            && written.any(|member| !self.hosts.has_path(member.group().replica().group_id()))
-        {
+        match may_come && written.any(|member| !self.hosts.has_path(member.group_id())) {
             true => Err(NotInSync::Paths),
             false => Ok(()),
         }

@@ -19,10 +19,14 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use super::encryption::command_to_write;
 use super::{WritePath, admission};
 use crate::context::VolumeContext;
-use crate::limits::{BATCHING_BYTES_MAX, ROLLBACK_WINDOWS_MAX};
+use crate::limits::BATCHING_BYTES_MAX;
 use crate::operation::ExecuteError;
 use crate::state::command::{EndRewriteV1, VolumeCommand};
 use crate::state::rewrites::Rewrite;
+
+/// MiB of a volume that a rollback works on at a time. Somebody waits for it, so it writes as a
+/// busy host does; `GROUP_INFLIGHT_BYTES_MAX` bounds its payload.
+const ROLLBACK_WINDOWS_MAX: usize = 64;
 
 /// The log target of skipped blocks, for which `daemon/src/log_limit.rs` allows more lines.
 const SKIPPED_BLOCKS: &str = "ballast_volume::rewrite";
@@ -43,7 +47,6 @@ const FLATTEN_WINDOWS_MAX: usize = 4;
 /// Writes in flight for one MiB of a rewrite, whose changed blocks may be scattered.
 const WINDOW_WRITES_MAX: usize = 8;
 
-/// How far this leader has come with a rewrite.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     pub number: u64,
@@ -59,7 +62,6 @@ pub struct Progress {
     pub waits_for_space: bool,
 }
 
-/// The space that a rewrite of some blocks would take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cost {
     pub write_bytes: u64,
@@ -84,7 +86,7 @@ pub(crate) async fn run(volume: &VolumeContext, writes: &WritePath) {
         return;
     }
     let (_running, group) = (Running(progress), &volume.group);
-    let next = || volume.state().rewrites().running().filter(|_| group.leading_term().is_some());
+    let next = || volume.state().rewrites().running().filter(|_| group.leads());
     while let Some(rewrite) = next() {
         let known = progress.get().filter(|known| known.number == rewrite.number);
         let new = Progress { number: rewrite.number, ..Progress::default() };

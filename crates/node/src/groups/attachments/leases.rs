@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ballast_block::{Epoch, GroupId, NodeShard, VolumeId};
 use ballast_cluster::leases::LeaseCommand;
-use ballast_cluster::{ClusterState, Command, Lease, LeaseMode, Reply, Volume};
+use ballast_cluster::{ClusterState, Lease, LeaseMode, Reply, Volume};
 use ballast_raft_store::replica::rewinds;
 use ballast_raft_store::types::Member;
 use ballast_volume::state::command::{DetachV1, GrantV1, ResizeV1, SetLeasesV1, VolumeCommand};
@@ -21,9 +21,7 @@ use ballast_volume::volume_group::VolumeGroup;
 use prost::Message;
 
 use crate::groups::Groups;
-use crate::groups::leadership::calls::{LeaderCall, LeaseError};
-use crate::peers::calls::{Call, Tag};
-use crate::peers::links::Lane;
+use crate::groups::leadership::calls::{ATTEMPT_MAX, LeaderCall, LeaseError};
 use crate::peers::redirect::Redirect;
 
 /// How much later than another node this one may know what the cluster group has decided.
@@ -53,12 +51,6 @@ impl CommitLeasesV1 {
     }
 }
 
-impl Call for CommitLeasesV1 {
-    const TAG: Tag = Tag::CommitLeases;
-    const LANE: Lane = Lane::Control;
-    type Reply = CommittedV1;
-}
-
 /// The volume's log has the leases and the size that were asked for.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct CommittedV1 {
@@ -74,7 +66,7 @@ impl LeaderCall for CommitLeasesV1 {
         }
         catch_up_or_hand_over(groups, member, self).await?;
         if self.cluster_revision > 0 {
-            groups.trigger(member.group().replica().group_id());
+            groups.trigger(member.group_id());
         }
         groups.commit_leases_and_size(member).await?;
         let lease = Epoch::new(self.epoch);
@@ -110,7 +102,7 @@ impl Groups {
     /// Best effort. On the wire it is the same call, which names only that state's revision.
     pub(in crate::groups) async fn probe_leader(&self, leader: NodeShard, group_id: GroupId) {
         let ask = CommitLeasesV1::knowing(self.cluster.state().revision());
-        let _ = self.ask_at(leader, group_id, &ask).await;
+        let _ = self.ask_at(leader, group_id, &ask, ATTEMPT_MAX).await;
     }
 
     /// Has the volume's leader catch up with this node's copy of the cluster's state, or hand over,
@@ -128,7 +120,7 @@ impl Groups {
         member: &VolumeGroup,
     ) -> Result<(), Redirect> {
         self.end_leases_after_rewind(member).await?;
-        let id = member.group().replica().group_id();
+        let id = member.group_id();
         let known = self.cluster.state().volume_of_group(id).cloned();
         let Some(volume) = known else { return Ok(()) };
         if member.state().size() < volume.size_bytes {
@@ -153,7 +145,7 @@ impl Groups {
         let group = member.group();
         let is_due = || group.leading_term().filter(|&term| member.awaits_end_of_leases(term));
         let Some(term) = is_due() else { return Ok(()) };
-        let known = self.cluster.state().volume_of_group(group.replica().group_id()).cloned();
+        let known = self.cluster.state().volume_of_group(group.id()).cloned();
         let mut volume = known.ok_or(Redirect::Unavailable)?;
         let mut is_current = volume.is_filled_by_job();
         while !is_current {
@@ -166,13 +158,9 @@ impl Groups {
             // Without a lease, the release only proves that this copy of the record is current.
             let host = volume.leases.first().map_or_default(|lease| lease.host.clone());
             let seen_revision = Some(volume.lease_revision);
-            let release = Command::Lease(LeaseCommand::Release {
-                volume: volume.id,
-                host,
-                epoch: None,
-                seen_revision,
-            });
-            let Ok(Reply::Volume(after)) = self.cluster.propose(&release).await else {
+            let release =
+                LeaseCommand::Release { volume: volume.id, host, epoch: None, seen_revision };
+            let Ok(Reply::Volume(after)) = self.cluster.propose(&release.into()).await else {
                 return Err(Redirect::Unavailable);
             };
             is_current = after.leases.is_empty();
@@ -205,7 +193,7 @@ impl Groups {
         member: &VolumeGroup,
         epoch: Epoch,
     ) -> Result<bool, Redirect> {
-        let id = member.group().replica().group_id();
+        let id = member.group_id();
         if member.state().leases().grant(epoch).is_some() {
             return Ok(true);
         }
@@ -224,7 +212,7 @@ async fn catch_up_or_hand_over(
     member: &VolumeGroup,
     ask: CommitLeasesV1,
 ) -> Result<(), Redirect> {
-    let group_id = member.group().replica().group_id();
+    let group_id = member.group_id();
     let is_known = |state: &ClusterState| {
         state.revision() >= ask.cluster_revision
             && state.volume_of_group(group_id).is_none_or(|known| {
@@ -264,13 +252,9 @@ async fn release_revived(
     revived.retain(|lease| member.state().leases().grant(lease.epoch).is_none());
     let Some(Lease { host, epoch, .. }) = revived.pop() else { return Ok(()) };
     tracing::warn!(volume = volume.name, host, %epoch, "releasing a lease that a recovery has revived");
-    let release = Command::Lease(LeaseCommand::Release {
-        volume: volume.id,
-        host,
-        epoch: Some(epoch),
-        seen_revision: None,
-    });
-    let _ = groups.cluster.propose(&release).await;
+    let release =
+        LeaseCommand::Release { volume: volume.id, host, epoch: Some(epoch), seen_revision: None };
+    groups.cluster.try_propose(release).await;
     // The caller tries again, and then finds this lease gone.
     Err(Redirect::Unavailable)
 }

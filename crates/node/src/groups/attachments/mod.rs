@@ -5,8 +5,8 @@
 //! replaces another attachment only if that one's serving node is gone or no longer holds it. Every
 //! replica refuses late writes of the old attachment at apply.
 
-pub(super) mod content;
-pub(super) mod leases;
+pub(crate) mod content;
+pub(crate) mod leases;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -14,14 +14,14 @@ use std::time::Duration;
 
 use ballast_block::{AttachmentId, Epoch, Generation, GroupId, NodeId};
 use ballast_cluster::{nodes, pools, stops};
-use ballast_volume::state::command::{self, Refusal, VolumeCommand, Writer};
+use ballast_volume::state::command::{self, DetachV1, Refusal, VolumeCommand, Writer};
 use ballast_volume::volume_group::VolumeGroup;
 use prost::Message;
 
 use super::Groups;
+use super::leadership::calls::LeaderCall;
 use super::leadership::hand_over;
-use crate::peers::calls::{Call, Callee, Tag};
-use crate::peers::links::Lane;
+use crate::peers::calls::Callee;
 use crate::peers::redirect::{DONE, Redirect};
 
 /// How long the leader waits for a node to confirm that its attachment is alive. Timing out is
@@ -60,7 +60,6 @@ impl Groups {
         &self.attachments
     }
 
-    /// Whether a client of this shard holds that attachment.
     pub(crate) fn attachment_alive_here(&self, ask: AliveAskV1) -> AliveV1 {
         AliveV1 { is_alive: self.attachments.holds(AttachmentId(ask.attachment)), client: None }
     }
@@ -108,18 +107,6 @@ impl Groups {
         let Some(way) = self.way_to(writer.node, group_id) else { return AliveV1::default() };
         self.links.ask(Callee::shard(way), &ask, ALIVE_MAX).await.unwrap_or_default()
     }
-
-    /// Ends an attachment, if this node leads.
-    pub(crate) async fn detach_here(
-        &self,
-        group_id: GroupId,
-        ask: AttachmentV1,
-    ) -> Result<(), Redirect> {
-        let member = self.volume_group(group_id).ok_or(Redirect::Unavailable)?;
-        let AttachmentV1 { attachment, generation } = ask;
-        member.control(VolumeCommand::Detach(command::DetachV1 { attachment, generation })).await?;
-        Ok(())
-    }
 }
 
 async fn admit(
@@ -148,7 +135,7 @@ async fn admit(
     if let Some(writer) = writer
         && writer.attachment.0 != attachment
         && (lease.is_none() || ask.spares_living)
-        && groups.is_alive_at_its_node(member.group().replica().group_id(), writer).await
+        && groups.is_alive_at_its_node(member.group_id(), writer).await
     {
         return Ok(AttachOutcome::Held(writer.node));
     }
@@ -165,7 +152,7 @@ async fn admit(
         // The serving node asks again for as long as its host waits.
         Some(Refusal::RollingBack) => {
             if member.state().is_half_written() && !member.state().is_rolling_back() {
-                let group = member.group().replica().group_id();
+                let group = member.group_id();
                 tracing::warn!(%group, "a host waits for a volume that a standby's job has half written: roll it back to a snapshot");
             }
             Err(Redirect::Unavailable)
@@ -180,7 +167,7 @@ async fn admit(
 async fn move_leader_to_writer(groups: &Groups, member: &VolumeGroup, node: NodeId) {
     let is_wanted = {
         let state = groups.cluster.state();
-        let volume = state.volume_of_group(member.group().replica().group_id());
+        let volume = state.volume_of_group(member.group_id());
         let chosen = volume.and_then(|volume| stops::chosen_leader(&state, volume));
         let is_troubled = volume.is_some_and(|volume| {
             pools::is_troubled(&state, node.at(state.shard_for(node, &volume.part)))
@@ -194,7 +181,6 @@ async fn move_leader_to_writer(groups: &Groups, member: &VolumeGroup, node: Node
     }
 }
 
-/// The leader's decision on a request to attach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AttachOutcome {
     /// The attachment that `node` serves may use the volume, which has `size` bytes.
@@ -207,6 +193,7 @@ pub(crate) enum AttachOutcome {
     Leased,
 }
 
+/// Asks a volume's leader to make an attachment a writer.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct AttachV1 {
     /// The attachment's id: random, and the same in every retry.
@@ -230,25 +217,11 @@ pub struct AttachV1 {
     pub spares_living: bool,
 }
 
-impl Call for AttachV1 {
-    const TAG: Tag = Tag::Attach;
-    const LANE: Lane = Lane::Control;
-    type Reply = AttachReplyV1;
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-pub struct AttachmentV1 {
-    #[prost(uint64, tag = "1")]
-    pub attachment: u64,
-    /// 0 where the generation does not matter.
-    #[prost(uint64, tag = "2")]
-    pub generation: u64,
-}
-
-impl Call for AttachmentV1 {
-    const TAG: Tag = Tag::Detach;
-    const LANE: Lane = Lane::Control;
-    type Reply = AttachReplyV1;
+impl LeaderCall for DetachV1 {
+    async fn answer(self, _: &Groups, member: &VolumeGroup) -> Result<(), Redirect> {
+        member.control(VolumeCommand::Detach(self)).await?;
+        Ok(())
+    }
 }
 
 /// Asks whether an attachment is alive on the node that serves it.
@@ -273,13 +246,6 @@ pub(crate) struct AliveV1 {
     pub client: Option<String>,
 }
 
-impl Call for AliveAskV1 {
-    const TAG: Tag = Tag::AttachmentAlive;
-    const LANE: Lane = Lane::Control;
-    type Reply = AliveV1;
-}
-
-/// The answer to attach and detach.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct AttachReplyV1 {
     /// 0 attached, 1 not the leader, 2 stopped here, 3 held by another, 4 no such lease is in
@@ -297,7 +263,7 @@ pub struct AttachReplyV1 {
 }
 
 impl AttachReplyV1 {
-    pub(crate) fn of_attach(outcome: Result<AttachOutcome, Redirect>) -> Self {
+    pub(crate) fn of(outcome: Result<AttachOutcome, Redirect>) -> Self {
         let (code, node) = match outcome {
             Ok(AttachOutcome::Attached { node, generation, size }) => {
                 return Self { code: DONE, node: node.0.into(), generation: generation.0, size };
@@ -307,11 +273,6 @@ impl AttachReplyV1 {
             Ok(AttachOutcome::Leased) => (LEASED, 0),
             Err(redirect) => redirect.encode(),
         };
-        Self { code, node, ..Self::default() }
-    }
-
-    pub(crate) fn of_detach(outcome: Result<(), Redirect>) -> Self {
-        let (code, node) = outcome.err().map_or((DONE, 0), Redirect::encode);
         Self { code, node, ..Self::default() }
     }
 
@@ -327,10 +288,6 @@ impl AttachReplyV1 {
             }
         })
     }
-
-    pub(crate) fn detached(self) -> Result<(), Redirect> {
-        Redirect::check(self.code, self.node)
-    }
 }
 
 #[cfg(test)]
@@ -338,6 +295,12 @@ mod tests {
     use ballast_raft_store::types::Member;
 
     use super::*;
+    use crate::peers::calls::Call;
+
+    #[test]
+    fn a_detach_has_its_frozen_bytes() {
+        assert_eq!(DetachV1 { attachment: 5, generation: 7 }.body(), [10, 8, 5, 16, 7][..]);
+    }
 
     #[test]
     fn each_outcome_has_its_frozen_bytes() {
@@ -350,7 +313,7 @@ mod tests {
             (Ok(AttachOutcome::NotLeased), &[8, 4]),
             (Ok(AttachOutcome::Leased), &[8, 5]),
         ] {
-            assert_eq!(AttachReplyV1::of_attach(outcome).encode_to_vec(), bytes);
+            assert_eq!(AttachReplyV1::of(outcome).encode_to_vec(), bytes);
             assert_eq!(AttachReplyV1::decode(bytes).unwrap().attached(), outcome);
         }
     }

@@ -2,7 +2,7 @@
 //! request.
 
 pub(super) mod calls;
-pub(super) mod quiesce;
+pub(crate) mod quiesce;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use prost::Message;
 
 use super::Groups;
 use super::damage::forgotten;
-use crate::peers::calls::{Call, Callee, Tag};
+use crate::peers::calls::Callee;
 use crate::peers::links::Lane;
 use crate::peers::redirect::{DONE, Redirect};
 
@@ -25,7 +25,6 @@ const MOVE_MAX: Duration = Duration::from_millis(1500);
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct MoveLeaderV1 {
-    /// The node to lead.
     #[prost(uint32, tag = "1")]
     node: u32,
     /// The requesting replica, if it is suspect and so accepts entries only from a newer leader; 0
@@ -37,21 +36,9 @@ pub struct MoveLeaderV1 {
     holds: bool,
 }
 
-impl Call for MoveLeaderV1 {
-    const TAG: Tag = Tag::MoveLeader;
-    const LANE: Lane = Lane::Control;
-    type Reply = MovedV1;
-}
-
 /// Asks a member to take the lead, because the caller can't reach the leader.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct TakeLeadV1 {}
-
-impl Call for TakeLeadV1 {
-    const TAG: Tag = Tag::TakeLead;
-    const LANE: Lane = Lane::Control;
-    type Reply = MovedV1;
-}
 
 impl MoveLeaderV1 {
     pub fn new(to: NodeId, suspect: Option<ReplicaId>) -> Self {
@@ -70,7 +57,7 @@ pub(crate) struct HeldLeads(RefCell<BTreeMap<GroupId, u64>>);
 
 impl HeldLeads {
     pub(crate) fn has(&self, group: &Group) -> bool {
-        let held = self.0.borrow().get(&group.replica().group_id()).copied();
+        let held = self.0.borrow().get(&group.id()).copied();
         held.is_some() && held == group.leading_term()
     }
 
@@ -95,12 +82,10 @@ pub struct MovedV1 {
 
 const REFUSED: u32 = 3;
 
-/// A leader's decision on a request to hand over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Moved {
     /// It has begun the transfer to that node, or is that node.
     To(NodeId),
-    /// The leader stays, for this reason.
     Refused(String),
 }
 
@@ -173,7 +158,7 @@ impl Groups {
         node: NodeId,
     ) -> Result<Moved, Redirect> {
         let group = self.group(group_id).ok_or(Redirect::Unavailable)?;
-        if group.leading_term().is_none() {
+        if !group.leads() {
             return Err(Redirect::NotLeader(group.leader()));
         }
         if node == self.config.node {
@@ -193,7 +178,7 @@ impl Groups {
         }
         let (to, suspect) =
             (NodeId(ask.node), (ask.suspect != 0).then_some(ReplicaId(ask.suspect)));
-        let led = self.group(group_id).filter(|group| group.leading_term().is_some());
+        let led = self.group(group_id).filter(|group| group.leads());
         let Some((group, suspect)) = led.zip(suspect) else {
             return self.move_leader_here(group_id, to).await;
         };

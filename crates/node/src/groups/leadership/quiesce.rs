@@ -18,7 +18,7 @@ use prost::Message;
 
 use crate::context::until_stopped;
 use crate::groups::Groups;
-use crate::peers::calls::{Call, Callee, FlagV1, Tag};
+use crate::peers::calls::Callee;
 use crate::peers::links::Lane;
 
 /// How many times per `sleep_after` the groups are checked for idleness.
@@ -34,7 +34,6 @@ const GROUPS_AWAKE_MAX: usize = 64;
 /// Time between two polls for groups that could not be woken yet.
 const ROUND: Duration = Duration::from_millis(100);
 
-/// Time between two polls of a group that has been woken.
 const POLL: Duration = Duration::from_millis(25);
 
 /// How many election timeouts a group may keep the next one waiting. Its own timer goes on.
@@ -48,6 +47,7 @@ const WOKEN_PER_POLL: usize = 4;
 /// tasks about ten times, and must be answered well within an election timeout.
 const LATE_MAX: Duration = Duration::from_millis(10);
 
+/// Asks a follower to sleep, because its group is idle and in sync. The reply says if it agrees.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct SleepV1 {
     #[prost(uint64, tag = "1")]
@@ -55,12 +55,6 @@ pub(crate) struct SleepV1 {
     /// The last index that every member has.
     #[prost(uint64, tag = "2")]
     pub(crate) last: u64,
-}
-
-impl Call for SleepV1 {
-    const TAG: Tag = Tag::Sleep;
-    const LANE: Lane = Lane::Control;
-    type Reply = FlagV1;
 }
 
 impl Groups {
@@ -85,7 +79,6 @@ impl Groups {
         }
     }
 
-    /// The volume groups that are awake here.
     pub(crate) fn awake(&self) -> Vec<VolumeGroup> {
         let (all, mut woken) = (self.volume_groups.borrow(), self.woken.borrow_mut());
         woken.retain(|id| all.get(id).is_some_and(|member| !member.group().is_asleep()));
@@ -176,11 +169,6 @@ impl Groups {
     }
 }
 
-/// A follower's side of [`put_to_sleep`]: whether it agrees.
-pub(crate) fn answer_sleep(group: &Group, ask: SleepV1) -> FlagV1 {
-    FlagV1 { flag: group.sleep_under(ask.term, ask.last) }
-}
-
 fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
@@ -210,9 +198,9 @@ pub(super) async fn put_to_sleep(groups: &Groups, group: &Group, since: Instant)
     // The leader is silent meanwhile, and its lease must outlast that.
     let patience = election_min.saturating_sub(heartbeat);
     let ask = async |&(node, to): &(NodeShard, ReplicaId)| {
-        let callee = Callee::replica(node, group.replica().group_id(), to).asked_by(own);
+        let callee = Callee::replica(node, group.id(), to).asked_by(own);
         let answer = groups.links.ask(callee, &SleepV1 { term, last }, patience).await;
-        if !answer.is_ok_and(|agreed| agreed.flag) {
+        if !answer.unwrap_or(false) {
             group.wake();
         }
     };

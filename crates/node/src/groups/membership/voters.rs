@@ -31,7 +31,6 @@ enum Step {
     Switch(BTreeSet<ReplicaId>),
 }
 
-/// What the leader remembers between its rounds.
 #[derive(Default)]
 pub(super) struct Voters {
     /// Since when each member has been behind, while this one has led.
@@ -42,7 +41,7 @@ impl Voters {
     /// Takes the next step, if this member leads and one is due. Returns whether it tried.
     pub(super) async fn step(&mut self, groups: &Groups, group: &Group) -> bool {
         let (members, before) = (group.replica().last_membership(), std::mem::take(self));
-        if group.leading_term().is_none() {
+        if !group.leads() {
             return false;
         }
         let caught_up = group.caught_up();

@@ -28,8 +28,7 @@ use super::cut_at_once;
 use crate::groups::Groups;
 use crate::groups::attachments::leases::CommitLeasesV1;
 use crate::groups::leadership::calls::{ATTEMPT_MAX, LeaderCall, LeaseError};
-use crate::peers::calls::{Call, Callee, Tag};
-use crate::peers::links::Lane;
+use crate::peers::calls::Callee;
 use crate::peers::redirect::Redirect;
 
 /// How long a reservation lasts if nobody ends it: several commits on a busy disk, and less than
@@ -50,6 +49,7 @@ pub(crate) struct PrepareHoldV1 {
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct HoldV1 {}
 
+/// Ends a hold, at once or at a cut.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct EndHoldV1 {
     #[prost(fixed64, tag = "1")]
@@ -71,34 +71,15 @@ pub(crate) struct HoldReplyV1 {
     /// Present if the hold has lasted until its own leader's cut.
     #[prost(message, optional, tag = "4")]
     cut: Option<ConfirmedCut>,
-    /// How long the hold lasted.
     #[prost(uint64, tag = "5")]
     held_micros: u64,
-}
-
-impl Call for PrepareHoldV1 {
-    const TAG: Tag = Tag::PrepareHold;
-    const LANE: Lane = Lane::Control;
-    type Reply = HoldReplyV1;
-}
-
-impl Call for HoldV1 {
-    const TAG: Tag = Tag::Hold;
-    const LANE: Lane = Lane::Control;
-    type Reply = HoldReplyV1;
-}
-
-impl Call for EndHoldV1 {
-    const TAG: Tag = Tag::EndHold;
-    const LANE: Lane = Lane::Control;
-    type Reply = HoldReplyV1;
 }
 
 impl LeaderCall for PrepareHoldV1 {
     async fn answer(self, groups: &Groups, member: &VolumeGroup) -> Result<HoldReplyV1, Redirect> {
         let term = member.group().wake_and_pass_gate().await?;
         // A leader that is cut off from the cluster group would never hear of its cut.
-        let group_id = member.group().replica().group_id();
+        let group_id = member.group_id();
         groups.answer_as_leader(group_id, CommitLeasesV1::knowing(self.cluster_revision)).await?;
         let reserve = |id| groups.reservations.begin(&groups.env, group_id, id, term);
         let ticket = self.reserve_for.map_or(Some(0), reserve).ok_or(Redirect::Unavailable)?;
@@ -114,7 +95,7 @@ impl LeaderCall for HoldV1 {
 
 impl LeaderCall for EndHoldV1 {
     async fn answer(self, groups: &Groups, member: &VolumeGroup) -> Result<HoldReplyV1, Redirect> {
-        let group_id = member.group().replica().group_id();
+        let group_id = member.group_id();
         let held = match (self.snapshot.map(Id::snapshot), self.reservation) {
             (None, _) => None,
             (Some(snapshot), None) => hold::end_at_cut(member, self.ticket, snapshot).await,
@@ -139,7 +120,6 @@ impl LeaderCall for EndHoldV1 {
     }
 }
 
-/// Where a volume's leader was found.
 #[derive(Clone, Copy)]
 pub struct Leader {
     place: NodeShard,
@@ -147,7 +127,6 @@ pub struct Leader {
     reservation: Option<u64>,
 }
 
-/// A hold that has begun.
 #[derive(Clone, Copy)]
 pub struct Held {
     leader: Leader,
@@ -267,7 +246,6 @@ impl Reservations {
         Some(ticket)
     }
 
-    /// The term of a reservation that has not ended.
     pub(super) fn term_of(&self, group_id: GroupId, ticket: u64) -> Option<u64> {
         self.open.borrow().get(&group_id).filter(|open| open.ticket == ticket).map(|open| open.term)
     }
@@ -279,7 +257,6 @@ impl Reservations {
         }
     }
 
-    /// Returns when the volume is not reserved.
     pub(super) async fn until_free(&self, group_id: GroupId) {
         while self.open.borrow().contains_key(&group_id) {
             self.ended.notified().await;

@@ -13,8 +13,6 @@ use prost::Message;
 
 use crate::groups::Groups;
 use crate::groups::leadership::calls::{LeaderCall, LeaseError};
-use crate::peers::calls::{Call, Tag};
-use crate::peers::links::Lane;
 use crate::peers::redirect::Redirect;
 
 /// How long the leader counts before it answers: well within the time-out of a call.
@@ -29,12 +27,6 @@ pub(crate) struct CostAskV1 {
     /// The block to count from. Without it, the question is only who writes to the volume.
     #[prost(uint64, optional, tag = "2")]
     from: Option<u64>,
-}
-
-impl Call for CostAskV1 {
-    const TAG: Tag = Tag::RewriteCost;
-    const LANE: Lane = Lane::Control;
-    type Reply = CostV1;
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -106,7 +98,6 @@ impl Running {
     }
 }
 
-/// The rewrites of the other volumes that share a pool with `volume`.
 pub fn running_beside(state: &ClusterState, volume: &Volume) -> Vec<Running> {
     let pools_of = |volume: &Volume| {
         state.replicas_of(volume.part.group_id).map(|replica| replica.pool).collect()
@@ -151,7 +142,7 @@ impl LeaderCall for CostAskV1 {
         let Some(from) = self.from else {
             let writer = member.state().writer().filter(|writer| writer.epoch.is_none());
             let Some(writer) = writer else { return Ok(CostV1::default()) };
-            let said = groups.ask_serving_node(member.group().replica().group_id(), writer).await;
+            let said = groups.ask_serving_node(member.group_id(), writer).await;
             let writer_node = said.is_alive.then_some(writer.node.0);
             return Ok(CostV1 { writer_node, writer_address: said.client, ..CostV1::default() });
         };

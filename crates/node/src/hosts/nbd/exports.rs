@@ -20,11 +20,18 @@ use crate::config::{LeasePolicy, NodeConfig};
 use crate::groups::COPY_LAG_MAX;
 use crate::hosts::Hosts;
 use crate::hosts::client::{AttachError, VolumeClient};
-use crate::limits::{NBD_HANDSHAKE_SECONDS_MAX, NBD_OPEN_ELECTIONS, NBD_OPEN_SECONDS_MAX};
+use crate::limits::NBD_HANDSHAKE_SECONDS_MAX;
 use crate::security::Caller;
 use crate::shards::HandOverError;
 
-/// The exports of a shard, for one client.
+/// How long opening an NBD export waits for the volume's leader before it fails with a message, in
+/// seconds. With Raft's default timing that is five times as long as an election or a start of all
+/// nodes; with slower timing the wait is [`NBD_OPEN_ELECTIONS`] elections. A client that does not
+/// retry must survive a failover, and one with other servers must get its refusal soon.
+const NBD_OPEN_SECONDS_MAX: u64 = 10;
+/// The same wait, in elections of the longest configured duration: two fail and one succeeds.
+const NBD_OPEN_ELECTIONS: u32 = 3;
+
 pub(crate) struct Exports<'a> {
     pub(crate) hosts: &'a Rc<Hosts>,
     /// The client's address, for the log.
@@ -37,7 +44,6 @@ pub(crate) struct Opened {
     pub(crate) attached: Attached,
 }
 
-/// How a connection is attached to its volume.
 pub(crate) enum Attached {
     /// Not at all: the client is in its handshake, or has only asked for a description.
     No,
@@ -57,7 +63,6 @@ impl Attached {
 }
 
 impl Exports<'_> {
-    /// The volumes that the client may open.
     pub(crate) fn list(&self) -> Result<Vec<String>, ListExportsError> {
         access::check_caller(self.hosts, self.caller, self.from)?;
         self.volume_names()
@@ -89,7 +94,6 @@ impl Exports<'_> {
         self.hosts.better_shard(volume.or_else(|| state.find_volume(open.name.volume.as_ref()?))?)
     }
 
-    /// The volume that a client's export name refers to.
     fn volume_of(&self, open: &OpenExport) -> Result<Volume, OpenExportError> {
         if *self.hosts.stopping.borrow() {
             return Err(OpenExportError::ShuttingDown);
@@ -258,7 +262,6 @@ fn open_max(config: &NodeConfig) -> Duration {
     Duration::from_secs(NBD_OPEN_SECONDS_MAX).max(elections).min(most)
 }
 
-/// A human-readable list of the volume's lease holders.
 fn holders(volume: &Volume) -> String {
     let hosts: Vec<&str> = volume.leases.iter().map(|lease| &lease.host[..]).collect();
     if hosts.is_empty() { "another host".to_owned() } else { hosts.join(", ") }
