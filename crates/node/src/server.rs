@@ -283,6 +283,8 @@ macro_rules! calls {
             type Reply = $reply;
         })*
 
+        $(const _: () = assert!($tag > RaftTag::Offer as u8, "the tag is one of Raft's");)*
+
         async fn dispatch(modules: Rc<Modules>, $peer: NodeShard, $frame: Frame) -> CallReply {
             let ($modules, $id, call) = (&*modules, $frame.group_id, Asked::by(&$frame.body)?);
             #[deny(unreachable_patterns, reason = "two calls must not share a tag")]
