@@ -5,7 +5,7 @@ use std::fmt::{Result, Write};
 use prost_types::FileDescriptorSet;
 
 /// Calls whose method of `Client` is written by hand, in `crates/api/src/client.rs`.
-const BY_HAND: [&str; 4] = ["CreateCluster", "CreateVolume", "GetStatus", "GetSurvey"];
+const BY_HAND: [&str; 3] = ["CreateCluster", "CreateVolume", "GetStatus"];
 
 /// Writes the code that `crates/api/src/rpc.rs` includes.
 pub fn generate(files: &FileDescriptorSet, code: &mut String) -> Result {

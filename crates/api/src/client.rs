@@ -3,7 +3,7 @@
 //! Every request is idempotent (see the proto), so one whose outcome is unknown can safely be
 //! retried on the next node. Any answer from a node other than "unavailable" is final.
 
-use std::future::Future;
+use std::error::Error;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
 use crate::endpoints::{ANSWER_BYTES_MAX, EndpointError, Endpoints, Node};
-use crate::rpc::{self, Rpc};
+use crate::rpc::{self, Paged, Rpc};
 use crate::{probe, v1};
 
 /// What UNIMPLEMENTED means, in place of the server's empty message.
@@ -25,7 +25,7 @@ const CALL_UNKNOWN: &str = "the node does not know this request, because ballast
 
 /// Default time that one node may take to answer: longer than the node itself waits for a new
 /// volume to become usable, or for a leader to move.
-pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The metadata key that carries the reason for a change.
 pub const REASON_KEY: &str = "ballast-reason-bin";
@@ -56,9 +56,6 @@ impl Client {
     /// Connects when first used. Each endpoint is `[http://]HOST[:PORT]`, `unix:/PATH`, or
     /// `file:/PATH` for those that a file lists at the time of each call. Empty ones are skipped.
     ///
-    /// # Errors
-    /// [`EndpointError`] when there is none, or one can't be used.
-    ///
     /// # Panics
     /// Outside a tokio runtime.
     pub fn new<S: AsRef<str>>(
@@ -78,15 +75,12 @@ impl Client {
         Ok(Self { endpoints, asked_first, call_timeout, deadline, reason: None })
     }
 
-    /// Its certificate.
+    /// The certificate that the client connects with.
     pub fn certificates(&self) -> Option<Arc<Certificates>> {
         self.endpoints.own.clone()
     }
 
     /// The endpoints that a call would try now, with those of files in their place.
-    ///
-    /// # Errors
-    /// [`EndpointError`] when a file of them can't be used.
     pub fn endpoints(&self) -> Result<Vec<String>, EndpointError> {
         Ok(self.endpoints.nodes()?.into_iter().map(|node| node.endpoint).collect())
     }
@@ -110,42 +104,28 @@ impl Client {
         self
     }
 
-    /// Every volume, by name: all pages.
+    /// Every volume, by name.
     pub async fn all_volumes(&self) -> Result<Vec<v1::Volume>, Status> {
-        let mut volumes = Vec::new();
-        let mut page_token = String::new();
-        loop {
-            let request = v1::ListVolumesRequest { page_size: 0, page_token: page_token.clone() };
-            let page = self.list_volumes(request).await?;
-            volumes.extend(page.volumes);
-            if page.next_page_token.is_empty() {
-                return Ok(volumes);
-            }
-            if page.next_page_token == page_token {
-                return Err(Status::internal("the list of volumes does not end: report this bug"));
-            }
-            page_token = page.next_page_token;
-        }
+        Ok(self.all_pages::<rpc::ListVolumes>(Default::default()).await?.volumes)
     }
 
-    /// Every snapshot that `request` asks for: all pages from its token on.
-    pub async fn all_snapshots(
+    /// All pages from the token of `request` on, as one answer.
+    pub async fn all_pages<R: Paged>(
         &self,
-        mut request: v1::ListSnapshotsRequest,
-    ) -> Result<Vec<v1::Snapshot>, Status> {
-        let mut snapshots = Vec::new();
+        mut request: R::Request,
+    ) -> Result<R::Response, Status> {
+        let mut all = R::Response::default();
         loop {
-            let page = self.list_snapshots(request.clone()).await?;
-            snapshots.extend(page.snapshots);
-            if page.next_page_token.is_empty() {
-                return Ok(snapshots);
+            all = R::join(all, self.call::<R>(request.clone()).await?);
+            let (token, next) = (R::page_token(&mut request), R::take_next_token(&mut all));
+            if next.is_empty() {
+                return Ok(all);
             }
-            if page.next_page_token == request.page_token {
-                return Err(Status::internal(
-                    "the list of snapshots does not end: report this bug",
-                ));
+            if next == *token {
+                let message = format!("the list of {} does not end: report this bug", R::ITEMS);
+                return Err(Status::internal(message));
             }
-            request.page_token = page.next_page_token;
+            *token = next;
         }
     }
 
@@ -167,57 +147,25 @@ impl Client {
         answer.or_else(|error| ignorant.into_inner().ok_or(error))
     }
 
-    /// The whole cluster in one answer.
-    pub async fn get_survey(&self) -> Result<v1::GetSurveyResponse, Status> {
-        self.call::<rpc::GetSurvey>(v1::GetSurveyRequest {}).await
-    }
-
-    /// Creates a volume, or returns an identical existing one. A request with a source goes out as
-    /// `CloneVolume`, so that a node without clones refuses it instead of making an empty volume.
-    /// One with a key goes out as `CreateEncryptedVolume`, so that no node makes a plain one.
-    ///
-    /// # Errors
-    /// As the other calls; FAILED_PRECONDITION also if a node has ignored a part of the request.
+    /// Creates a volume, or returns an identical existing one. Chooses the call that fits the
+    /// request, because the calls differ in their roles: a host may only send `CloneVolume`.
     pub async fn create_volume(
         &self,
         request: v1::CreateVolumeRequest,
     ) -> Result<v1::CreateVolumeResponse, Status> {
-        let (is_clone, disks) = (request.source.is_some(), request.disks.clone());
-        let is_encrypted = !request.encryption_key.is_empty();
-        let asked = ballast_block::attributes::parse_all(&request.attributes);
-        let schedules = request.schedules.clone();
-        let has_attributes = asked.is_ok_and(|all| all.values().any(Option::is_some));
-        let answer = if is_encrypted {
-            self.create_encrypted_volume(request).await?
-        } else if is_clone {
-            self.clone_volume(request).await?
+        if !request.encryption_key.is_empty() {
+            self.create_encrypted_volume(request).await
+        } else if request.source.is_some() {
+            self.clone_volume(request).await
         } else {
-            self.call::<rpc::CreateVolume>(request).await?
-        };
-        let (name, how) = match &answer.volume {
-            Some(volume) if !disks.is_empty() && volume.disks.is_empty() => {
-                (&volume.name, "on any disks, because the node is too old to know their classes")
-            }
-            Some(volume) if has_attributes && volume.attributes.is_empty() => {
-                (&volume.name, "without attributes, because the node is too old to know them")
-            }
-            Some(volume)
-                if !schedules.is_empty() && volume.backups.is_none() && !answer.existed =>
-            {
-                (&volume.name, "without schedules, because the node is too old to know them")
-            }
-            _ => return Ok(answer),
-        };
-        Err(Status::failed_precondition(format!(
-            "volume {name:?} was made {how}: delete the volume, and update the nodes"
-        )))
+            self.call::<rpc::CreateVolume>(request).await
+        }
     }
 
     /// Makes a new cluster of the first endpoint's node. No other is tried: a request whose answer
     /// was lost would then make a second cluster.
     pub async fn create_cluster(&self) -> Result<v1::CreateClusterResponse, Status> {
-        let first = self.with_endpoints(self.endpoints.only(None))?;
-        first.call::<rpc::CreateCluster>(v1::CreateClusterRequest {}).await
+        self.only_node(None)?.call::<rpc::CreateCluster>(v1::CreateClusterRequest {}).await
     }
 
     /// A client that asks only one of [`Self::endpoints`], over the same connection.
@@ -225,11 +173,11 @@ impl Client {
     /// # Errors
     /// `UNAVAILABLE` if that is no longer listed.
     pub fn only(&self, endpoint: &str) -> Result<Self, Status> {
-        self.with_endpoints(self.endpoints.only(Some(endpoint)))
+        self.only_node(Some(endpoint))
     }
 
-    fn with_endpoints(&self, endpoints: Result<Endpoints, EndpointError>) -> Result<Self, Status> {
-        let endpoints = Arc::new(endpoints.map_err(unusable)?);
+    fn only_node(&self, endpoint: Option<&str>) -> Result<Self, Status> {
+        let endpoints = Arc::new(self.endpoints.only(endpoint).map_err(unusable)?);
         Ok(Self { endpoints, asked_first: Arc::default(), ..self.clone() })
     }
 
@@ -332,7 +280,7 @@ fn is_no_answer(status: &Status) -> bool {
     match status.code() {
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => true,
         // A status with a source was built locally from a transport error: the connection broke.
-        Code::Unknown | Code::Internal => std::error::Error::source(status).is_some(),
+        Code::Unknown | Code::Internal => status.source().is_some(),
         _ => false,
     }
 }
@@ -371,16 +319,19 @@ impl Failure<'_> {
     }
 }
 
+/// The errors that led to a locally built status, the innermost last.
+fn causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(status.source(), |&cause| cause.source())
+}
+
 fn has_failed_in_tls(status: &Status) -> bool {
-    let mut causes =
-        std::iter::successors(std::error::Error::source(status), |cause| cause.source());
-    causes.any(|cause| cause.downcast_ref().and_then(TlsError::within).is_some())
+    causes(status).any(|cause| cause.downcast_ref().and_then(TlsError::within).is_some())
 }
 
 /// Whether the node itself returned `UNAVAILABLE`. A locally built status has a transport error as
 /// its source.
 fn is_own_word(status: &Status) -> bool {
-    status.code() == Code::Unavailable && std::error::Error::source(status).is_none()
+    status.code() == Code::Unavailable && status.source().is_none()
 }
 
 fn reason(status: &Status) -> String {
@@ -388,13 +339,7 @@ fn reason(status: &Status) -> String {
         return NO_ANSWER.to_owned();
     }
     // The transport hides "connection refused" at the end of the chain of sources.
-    let mut text = status.message().to_owned();
-    let mut source = std::error::Error::source(status);
-    while let Some(error) = source {
-        source = error.source();
-        if source.is_none() && !text.contains(&error.to_string()) {
-            text = error.to_string();
-        }
-    }
-    text
+    let innermost = causes(status).last().map(ToString::to_string);
+    let hidden = innermost.filter(|cause| !status.message().contains(cause));
+    hidden.unwrap_or_else(|| status.message().to_owned())
 }

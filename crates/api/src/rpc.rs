@@ -21,6 +21,46 @@ pub trait Rpc: 'static {
 
 include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 
+/// A call whose answer comes in pages. [`crate::Client::all_pages`] joins them.
+pub trait Paged: Rpc {
+    /// What the call lists, such as `volumes`.
+    const ITEMS: &'static str;
+    /// The field that names the page to ask for.
+    fn page_token(request: &mut Self::Request) -> &mut String;
+    /// Takes the token of the next page out of a page. It is empty on the last.
+    fn take_next_token(page: &mut Self::Response) -> String;
+    /// `page`, with the lists of the `earlier` pages in front of its own.
+    fn join(earlier: Self::Response, page: Self::Response) -> Self::Response;
+}
+
+/// Takes each paged call with the fields of its answer that are lists.
+macro_rules! paged {
+    ($($call:ident { $items:ident $(, $more:ident)* })*) => {$(
+        impl Paged for $call {
+            const ITEMS: &'static str = stringify!($items);
+            fn page_token(request: &mut Self::Request) -> &mut String {
+                &mut request.page_token
+            }
+            fn take_next_token(page: &mut Self::Response) -> String {
+                std::mem::take(&mut page.next_page_token)
+            }
+            fn join(mut earlier: Self::Response, page: Self::Response) -> Self::Response {
+                earlier.$items.extend(page.$items);
+                $(earlier.$more.extend(page.$more);)*
+                Self::Response { $items: earlier.$items, $($more: earlier.$more,)* ..page }
+            }
+        }
+    )*};
+}
+
+paged! {
+    ListBackups { backups, warnings }
+    ListSnapshotGroups { groups }
+    ListSnapshots { snapshots }
+    ListTrash { volumes }
+    ListVolumes { volumes }
+}
+
 /// An error with a stable `reason`, which programs compare instead of the message.
 pub fn status_with_reason(code: Code, message: String, reason: &str) -> Status {
     let details = ErrorDetails::with_error_info(reason, ERROR_DOMAIN, []);

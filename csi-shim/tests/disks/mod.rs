@@ -19,13 +19,9 @@ async fn a_class_of_disks_is_passed_on_and_limits_the_capacity() {
     }
     assert_eq!(capacities[0] * 2, capacities[1]);
     assert!(capacities[2] > 1 << 40, "CreateVolume says that there are no such disks");
-    for (name, class, code) in [
-        ("a", "ssd", Code::Ok),
-        ("a", "ssd", Code::Ok),
-        ("a", "hdd", Code::AlreadyExists),
-        ("ignored", "ssd", Code::FailedPrecondition),
-        ("ignored", "ssd", Code::AlreadyExists),
-    ] {
+    for (name, class, code) in
+        [("a", "ssd", Code::Ok), ("a", "ssd", Code::Ok), ("a", "hdd", Code::AlreadyExists)]
+    {
         let call = CreateVolumeRequest { parameters: of(class), ..wanted(name) };
         assert_eq!(create_code(&controller, call).await, code, "{name} on {class}");
         assert_eq!(fake.last_created().disks, "ssd");

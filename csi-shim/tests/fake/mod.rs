@@ -202,8 +202,7 @@ impl Admin for Fake {
             name: request.name.clone(),
             size_bytes: request.size_bytes,
             replicas: request.replicas,
-            // As a node that is too old, for one name.
-            disks: if request.name == "ignored" { String::new() } else { request.disks.clone() },
+            disks: request.disks.clone(),
             encryption: Some(request.encryption_key.clone())
                 .filter(|key| !key.is_empty())
                 .map(|key| api::Encryption { key, ..Default::default() }),

@@ -1,10 +1,47 @@
-//! Tells a user who has named a snapshot in place of a volume, or the reverse, or a volume in the
-//! trash. Changes nothing.
+//! Looks up what has a name. Tells a user who has named a snapshot in place of a volume, or the
+//! reverse, or a volume in the trash. Changes nothing.
 
 use std::io::Write;
 
-use ballast_api::{Client, v1};
+use ballast_api::{Client, rpc, v1};
 use tonic::Status;
+
+/// The kinds of objects that users name.
+#[derive(Clone, Copy)]
+pub enum Kind {
+    Volume,
+    Snapshot,
+    Group,
+}
+
+impl Kind {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Volume => "volume",
+            Self::Snapshot => "snapshot",
+            Self::Group => "snapshot group",
+        }
+    }
+
+    /// The id of the object of this kind with that name, or NOT_FOUND.
+    pub async fn id(self, client: &Client, name: &str, fresh: bool) -> Result<String, Status> {
+        let name = name.to_owned();
+        Ok(match self {
+            Self::Volume => {
+                let request = v1::GetVolumeRequest { volume: name, fresh };
+                client.get_volume(request).await?.volume.unwrap_or_default().id
+            }
+            Self::Snapshot => {
+                let request = v1::GetSnapshotRequest { snapshot: name, fresh, with_space: false };
+                client.get_snapshot(request).await?.snapshot.unwrap_or_default().id
+            }
+            Self::Group => {
+                let request = v1::GetSnapshotGroupRequest { group: name, fresh };
+                client.get_snapshot_group(request).await?.group.unwrap_or_default().id
+            }
+        })
+    }
+}
 
 /// What a command expects a name to be.
 #[derive(Clone, Copy)]
@@ -16,21 +53,16 @@ pub enum Named<'a> {
 impl Named<'_> {
     /// What the name is instead, if another kind has it.
     async fn instead(self, client: &Client) -> Option<&'static str> {
-        match self {
-            Self::Volume(name) => {
-                let request =
-                    v1::GetSnapshotRequest { snapshot: name.to_owned(), ..Default::default() };
-                client.get_snapshot(request).await.ok().map(|_| "snapshot")
-            }
-            Self::Snapshot(name) => {
-                let request = v1::GetVolumeRequest { volume: name.to_owned(), fresh: false };
-                if client.get_volume(request).await.is_ok() {
-                    return Some("volume");
-                }
-                let request = v1::GetSnapshotGroupRequest { group: name.to_owned(), fresh: false };
-                client.get_snapshot_group(request).await.ok().map(|_| "snapshot group")
+        let (name, others) = match self {
+            Self::Volume(name) => (name, &[Kind::Snapshot][..]),
+            Self::Snapshot(name) => (name, &[Kind::Volume, Kind::Group][..]),
+        };
+        for kind in others {
+            if kind.id(client, name, false).await.is_ok() {
+                return Some(kind.name());
             }
         }
+        None
     }
 
     /// What to add to the error that the name is unknown.
@@ -65,15 +97,7 @@ async fn is_in_trash(client: &Client, volume: &str) -> bool {
 
 /// All pages of the trash.
 pub async fn trash(client: &Client) -> Result<v1::ListTrashResponse, Status> {
-    let (mut volumes, mut page_token) = (Vec::new(), String::new());
-    loop {
-        let page = client.list_trash(v1::ListVolumesRequest { page_size: 0, page_token }).await?;
-        volumes.extend(page.volumes);
-        if page.next_page_token.is_empty() {
-            return Ok(v1::ListTrashResponse { volumes, ..page });
-        }
-        page_token = page.next_page_token;
-    }
+    client.all_pages::<rpc::ListTrash>(Default::default()).await
 }
 
 pub fn ids_in_trash<'a>(trash: &'a v1::ListTrashResponse, name_or_id: &str) -> Vec<&'a str> {

@@ -3,23 +3,18 @@
 //! The cluster refuses that by the request's id. Below feature level 7 it stores no ids, so the
 //! command also looks up what had the name before it began.
 
-use ballast_api::{Client, v1};
+use ballast_api::Client;
 use ballast_block::VolumeId;
+use ballast_cluster::snapshots::SnapshotError;
 use tonic::{Code, Status};
+
+use crate::lookup::Kind;
 
 /// An id by which the cluster recognises a request that is repeated at another node.
 pub fn request_id() -> String {
     let mut random = [0; 16];
     aws_lc_rs::rand::fill(&mut random).expect("the kernel has random numbers");
     VolumeId::from_random(random).to_string()
-}
-
-/// What a command makes.
-#[derive(Clone, Copy)]
-pub enum Kind {
-    Snapshot,
-    Group,
-    Volume,
 }
 
 /// One command's claim to a name. The default claims nothing.
@@ -42,32 +37,12 @@ impl Once {
         if if_absent {
             return Ok(Self::default());
         }
-        let (asked, fresh) = (name.to_owned(), true);
-        let (kind, found) = match kind {
-            Kind::Snapshot => {
-                let request = v1::GetSnapshotRequest { snapshot: asked, fresh, with_space: false };
-                let found = client.get_snapshot(request).await;
-                ("snapshot", found.map(|answer| answer.snapshot.map(|snapshot| snapshot.id)))
-            }
-            Kind::Group => {
-                let request = v1::GetSnapshotGroupRequest { group: asked, fresh };
-                let found = client.get_snapshot_group(request).await;
-                ("snapshot group", found.map(|answer| answer.group.map(|group| group.id)))
-            }
-            Kind::Volume => {
-                let found = client.get_volume(v1::GetVolumeRequest { volume: asked, fresh }).await;
-                ("volume", found.map(|answer| answer.volume.map(|volume| volume.id)))
-            }
-        };
-        let older = match found {
+        let id = match kind.id(client, name, true).await {
             Err(status) if status.code() == Code::NotFound => None,
-            found => found?,
+            found => Some(found?),
         };
-        let message = format!(
-            "{kind} {name:?} exists, and is older than this command: delete it, use another name, or \
-             accept it as it is with `--if-absent`"
-        );
-        Ok(Self { request_id: request_id(), older: older.map(|id| (id, message)) })
+        let error = SnapshotError::MadeByEarlierRequest { kind: kind.name(), name: name.into() };
+        Ok(Self { request_id: request_id(), older: id.map(|id| (id, error.to_string())) })
     }
 
     /// Rejects an answer with the `id` of something older. Returns whether it `existed` before the

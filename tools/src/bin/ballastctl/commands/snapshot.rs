@@ -1,7 +1,7 @@
 //! `ballastctl snapshot`.
 
 use ballast_api::json::non_empty;
-use ballast_api::v1;
+use ballast_api::{rpc, v1};
 use ballast_block::show::show_size;
 use ballast_tools::table::fields;
 use ballast_tools::time::show_time;
@@ -11,8 +11,8 @@ use super::snapshot_group::{self, GroupCommand};
 use super::{connect, lease, verify};
 use crate::context::Context;
 use crate::failure::{Failure, required};
-use crate::lookup::Named;
-use crate::once::{Kind, Once};
+use crate::lookup::{Kind, Named};
+use crate::once::Once;
 use crate::output::{exact_size, existed_note, list, natural_key, object, or_dash, some_names};
 use crate::prompt::Prompt;
 
@@ -175,7 +175,7 @@ impl SnapshotCommand {
                     with_deleted: *with_deleted,
                     ..Default::default()
                 };
-                let snapshots = cx.client.all_snapshots(request).await?;
+                let snapshots = cx.client.all_pages::<rpc::ListSnapshots>(request).await?.snapshots;
                 Ok(cx.show(&object!(snapshots), || table(&snapshots)))
             }
             Self::Show { snapshot } => {
@@ -260,7 +260,7 @@ impl Diff {
         let (mut data_bytes, mut hole_bytes) = (0, 0);
         let mut extents = (!self.summary).then(Vec::new);
         let size_bytes = loop {
-            let page = cx.renewed().list_changed_blocks(request).await?;
+            let page = cx.renewed().list_changed_blocks(request.clone()).await?;
             for extent in page.extents {
                 *(if extent.hole { &mut hole_bytes } else { &mut data_bytes }) +=
                     extent.length_bytes;
@@ -272,12 +272,8 @@ impl Diff {
                 break page.size_bytes;
             }
             // A name may pass to another snapshot between two pages.
-            let (snapshot, since) = (page.snapshot_id, page.since_id);
-            request = v1::ListChangedBlocksRequest {
-                snapshot,
-                since,
-                offset_bytes: page.next_offset_bytes,
-            };
+            (request.snapshot, request.since) = (page.snapshot_id, page.since_id);
+            request.offset_bytes = page.next_offset_bytes;
         };
         Ok(cx.show(&object!(size_bytes, data_bytes, hole_bytes, extents), || {
             let rows = extents.as_ref().filter(|all| !all.is_empty()).map_or_default(|all| {

@@ -1,6 +1,6 @@
 //! Groups of snapshots: `ballastctl snapshot group`, and `snapshot create` with several volumes.
 
-use ballast_api::{Client, v1};
+use ballast_api::{rpc, v1};
 use ballast_block::show::show_size;
 use ballast_tools::table::fields;
 use ballast_tools::time::show_time;
@@ -9,7 +9,8 @@ use clap::Subcommand;
 use super::snapshot::{deleted_text, volume_name};
 use crate::context::Context;
 use crate::failure::{Failure, required};
-use crate::once::{Kind, Once};
+use crate::lookup::Kind;
+use crate::once::Once;
 use crate::output::{existed_note, list, object, some_names};
 
 #[derive(Debug, Subcommand)]
@@ -41,7 +42,8 @@ impl GroupCommand {
     pub async fn run(&self, cx: &Context) -> Result<String, Failure> {
         match self {
             Self::List => {
-                let groups = all_groups(&cx.client).await?;
+                let request = v1::ListSnapshotGroupsRequest::default();
+                let groups = cx.client.all_pages::<rpc::ListSnapshotGroups>(request).await?.groups;
                 Ok(cx.show(&object!(groups), || table(&groups)))
             }
             Self::Show { group } => {
@@ -75,21 +77,6 @@ pub async fn create(
     let group = required(answer.group, "group")?;
     let existed = once.judge(&group.id, answer.existed)?;
     Ok(cx.show(&object!(group, existed), || detail(&group) + existed_note(existed)))
-}
-
-async fn all_groups(client: &Client) -> Result<Vec<v1::SnapshotGroup>, Failure> {
-    let (mut groups, mut request) = (Vec::new(), v1::ListSnapshotGroupsRequest::default());
-    loop {
-        let page = client.list_snapshot_groups(request.clone()).await?;
-        groups.extend(page.groups);
-        if page.next_page_token.is_empty() {
-            return Ok(groups);
-        }
-        if page.next_page_token == request.page_token {
-            return Err(Failure::MissingField("end of the list"));
-        }
-        request.page_token = page.next_page_token;
-    }
 }
 
 /// How many members can be restored.

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use ballast_api::{Client, v1};
+use ballast_api::{Client, rpc, v1};
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -145,7 +145,7 @@ impl Details {
                     with_deleted: true,
                     ..Default::default()
                 };
-                let found = client.all_snapshots(request).await?;
+                let found = client.all_pages::<rpc::ListSnapshots>(request).await?.snapshots;
                 let clones = found.iter().flat_map(|snapshot| &snapshot.clones).take(ROWS_MAX);
                 let clones = clones.filter_map(|name| survey.volume(name));
                 let has_more =
@@ -172,20 +172,11 @@ impl Details {
         };
         let ended_ms = seen.jobs.iter().filter(is_about).filter_map(|job| job.ended_ms).max();
         let client = client.clone();
-        let mut request =
-            v1::ListBackupsRequest { backups: backups.to_owned(), ..Default::default() };
+        let request = v1::ListBackupsRequest { backups: backups.to_owned(), ..Default::default() };
         let ask = async move {
-            let mut all = v1::ListBackupsResponse::default();
-            loop {
-                let page = client.list_backups(request.clone()).await?;
-                all.backups.extend(page.backups);
-                all.warnings.extend(page.warnings);
-                request.page_token = page.next_page_token;
-                if request.page_token.is_empty() {
-                    all.backups.sort_by_key(|backup| std::cmp::Reverse(backup.time_ms));
-                    return Ok(all);
-                }
-            }
+            let mut all = client.all_pages::<rpc::ListBackups>(request).await?;
+            all.backups.sort_by_key(|backup| std::cmp::Reverse(backup.time_ms));
+            Ok(all)
         };
         self.backups.get((backups, ended_ms.unwrap_or(0)), &OF_LISTS, ask).await
     }

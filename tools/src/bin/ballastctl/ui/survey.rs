@@ -35,7 +35,7 @@ pub struct Survey {
 impl Survey {
     pub async fn take(client: &Client) -> Result<Self, Status> {
         let at_ms = now_ms();
-        let found = client.get_survey().await?;
+        let found = client.get_survey(v1::GetSurveyRequest {}).await?;
         let events = client.list_events(v1::ListEventsRequest { after: 0 }).await?;
         let repositories = client.list_repositories(v1::ListRepositoriesRequest {}).await;
         let schedules = client.list_schedules(v1::ListSchedulesRequest {}).await;

@@ -19,8 +19,8 @@ use crate::amounts::parse_size;
 use crate::commands::{job, schedule};
 use crate::context::{Context, get_volume};
 use crate::failure::{Failure, required};
-use crate::lookup::Named;
-use crate::once::{Kind, Once, request_id};
+use crate::lookup::{Kind, Named};
+use crate::once::{Once, request_id};
 use crate::output::{existed_note, object};
 use crate::wait::{POLL, Poll, Wait, wait_until};
 
