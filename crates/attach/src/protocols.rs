@@ -54,7 +54,7 @@ impl Nbd {
                 tracing::warn!(
                     "volumes are attached by processes of this host (fuse): for development only"
                 );
-                Ok(Box::new(FuseAttacher::new(folder, program).with(reach)))
+                Ok(Box::new(FuseAttacher::new(folder, program, reach)))
             }
         }
     }

@@ -6,10 +6,8 @@ use std::fs::File;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ballast_secure::Certificates;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -34,21 +32,15 @@ const LINK_SIGNAL_TIME: Duration = Duration::from_secs(3);
 pub struct FuseAttacher {
     folder: PathBuf,
     program: PathBuf,
-    socket: Option<Address>,
-    own: Option<Arc<Certificates>>,
+    reach: Reach,
     servers: ServerList,
 }
 
 impl FuseAttacher {
-    /// Keeps its files below `folder`; links run this `program`.
-    pub fn new(folder: &Path, program: &Path) -> FuseAttacher {
+    /// Keeps its files below `folder`. New links run this `program`, and connect as `reach` says.
+    pub fn new(folder: &Path, program: &Path, reach: Reach) -> FuseAttacher {
         let (servers, program) = (ServerList::within(folder), program.to_owned());
-        FuseAttacher { folder: folder.join("attach"), program, socket: None, own: None, servers }
-    }
-
-    /// Tells new links how to reach the servers.
-    pub fn with(self, Reach { socket, own }: Reach) -> FuseAttacher {
-        FuseAttacher { socket, own, ..self }
+        FuseAttacher { folder: folder.join("attach"), program, reach, servers }
     }
 
     fn folder_of(&self, attachment: &Attachment) -> PathBuf {
@@ -87,10 +79,10 @@ impl FuseAttacher {
             command.args(["--address", address.as_str()]);
         }
         command.arg("--servers").arg(&self.servers.0);
-        if let Some(path) = self.socket.as_ref().and_then(Address::socket) {
+        if let Some(path) = self.reach.socket.as_ref().and_then(Address::socket) {
             command.arg("--socket").arg(path);
         }
-        if let Some(folder) = self.own.as_ref().and_then(|own| own.folder()) {
+        if let Some(folder) = self.reach.own.as_ref().and_then(|own| own.folder()) {
             command.arg("--tls-dir").arg(folder);
         }
         if attachment.read_only {
@@ -233,10 +225,8 @@ impl Attacher for FuseAttacher {
     }
 
     fn answers(&self, attachment: &Attachment, time: Duration) -> bool {
-        let file = self.file_of(attachment);
         // Read the file, which is uncached: the loop device could answer from its cache.
-        within("reading the volume", time, move || disks::read_past_caches(&file, 0))
-            .unwrap_or(false)
+        disks::can_be_read(&self.file_of(attachment), 0, time)
     }
 
     fn abort(&self, attachment: &Attachment) -> Result<(), HostError> {

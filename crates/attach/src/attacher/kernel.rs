@@ -27,8 +27,9 @@ use nix::errno::Errno;
 use super::{Attacher, Attachment, Condition, Reach, State};
 use crate::address::Address;
 use crate::cluster::IsDeleted;
+use crate::host::disks::can_be_read;
 use crate::host::netlink::{self, Family, attribute};
-use crate::host::{HostError, disks, files, locked, poll, tools, wait_for, within};
+use crate::host::{HostError, disks, files, locked, poll, tools, wait_for};
 use crate::limits::{ANSWER_TIME, DEVICE_TIME, NOTICE_TIME, OPEN_TIME, REQUEST_SECONDS};
 use crate::route::Route;
 use crate::server_list::ServerList;
@@ -161,7 +162,6 @@ fn number(kind: u16, value: u64) -> Vec<u8> {
 }
 
 fn refused(what: &str) -> impl FnOnce(Errno) -> HostError {
-    let what = what.to_owned();
     move |error| {
         HostError::Unexpected(format!("the kernel's NBD client refuses to {what} ({error})"))
     }
@@ -488,12 +488,6 @@ fn reconfigure(index: u32, backend: &str, what: Vec<u8>) -> Result<Vec<u8>, Errn
     let backend = format!("{backend}\0");
     let device = [attribute(INDEX, &index.to_le_bytes()), attribute(BACKEND, backend.as_bytes())];
     Family::open(FAMILY)?.ask(RECONFIGURE, &[device.concat(), what].concat())
-}
-
-fn can_be_read(device: &Path, offset: u64, time: Duration) -> bool {
-    let device = device.to_owned();
-    let read = move || disks::read_past_caches(&device, offset);
-    within("reading the device", time, read).unwrap_or(false)
 }
 
 impl Attacher for KernelAttacher {

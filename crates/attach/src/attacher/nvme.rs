@@ -48,14 +48,6 @@ pub struct NvmeAttacher {
     agent: Option<Agent>,
 }
 
-/// Why this host's kernel can't attach by NVMe, if it can't.
-fn obstacle() -> Option<&'static str> {
-    if !Path::new("/sys/module/nvme_tcp").exists() || fabrics::open().is_err() {
-        return Some("the kernel's module nvme-tcp is not loaded");
-    }
-    (!sysfs::has_multipath()).then_some("the kernel's nvme_core.multipath is off")
-}
-
 #[derive(Clone, Copy, Debug, Default)]
 struct PathCount {
     /// In any state.
@@ -99,13 +91,10 @@ fn resolve(addresses: &[Address]) -> Vec<SocketAddr> {
 }
 
 fn subsystem_of(attachment: &Attachment) -> Result<Subsystem, HostError> {
-    let invalid = || {
-        HostError::Unexpected(format!(
-            "{:?} is not the name of an NVMe subsystem",
-            attachment.export
-        ))
-    };
-    Subsystem::parse(&attachment.export).ok_or_else(invalid)
+    let export = &attachment.export;
+    Subsystem::parse(export).ok_or_else(|| {
+        HostError::Unexpected(format!("{export:?} is not the name of an NVMe subsystem"))
+    })
 }
 
 /// Deletes controllers side by side, and waits briefly: one whose server is silent takes a minute.
@@ -138,7 +127,13 @@ impl NvmeAttacher {
 
     /// Why this host can't attach by NVMe, if it can't.
     pub(crate) fn obstacle(&self) -> Option<&'static str> {
-        obstacle().or_else(|| self.agent.as_ref()?.start().err())
+        if !Path::new("/sys/module/nvme_tcp").exists() || fabrics::open().is_err() {
+            return Some("the kernel's module nvme-tcp is not loaded");
+        }
+        if !sysfs::has_multipath() {
+            return Some("the kernel's nvme_core.multipath is off");
+        }
+        self.agent.as_ref()?.start().err()
     }
 
     /// The key for a new path beside these; `None` for a plain one. A device that is plain keeps
@@ -357,7 +352,7 @@ impl Attacher for NvmeAttacher {
     }
 
     fn answers(&self, attachment: &Attachment, time: Duration) -> bool {
-        self.disk(attachment).is_some_and(|disk| disks::read_block(&disk, 0, time).is_ok())
+        self.disk(attachment).is_some_and(|disk| disks::can_be_read(&disk, 0, time))
     }
 
     fn abort(&self, attachment: &Attachment) -> Result<(), HostError> {

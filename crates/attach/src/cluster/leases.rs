@@ -4,7 +4,7 @@
 //! each request carries preconditions (the volume's lease revision, the epoch to release), and a
 //! superseded request has no effect however late it arrives.
 
-use ballast_api::{Client, v1 as api};
+use ballast_api::{rpc, v1 as api};
 use tonic::Code;
 
 use super::{Asking, ClusterError};
@@ -17,11 +17,7 @@ pub async fn take_lease(
 ) -> Result<(api::AcquireLeaseResponse, Vec<api::Replica>), ClusterError> {
     let (volume, replicas) = asking.volume_now(&acquire.volume).await?;
     acquire.seen_lease_revision = volume.lease_revision;
-    let take = |client: Client| {
-        let acquire = acquire.clone();
-        async move { client.acquire_lease(acquire).await }
-    };
-    Ok((asking.ask(take).await?, replicas))
+    Ok((asking.call::<rpc::AcquireLease>(acquire).await?, replicas))
 }
 
 /// Ends a host's lease of a volume, or all of the volume's when no host is named. Returns the hosts
@@ -36,11 +32,11 @@ pub async fn end_leases(
 ) -> Result<Vec<String>, ClusterError> {
     let volume = match asking.volume_now(id).await {
         // A deleted volume has no leases.
-        Err(ClusterError::VolumeUnknown(_)) => None,
-        found => Some(found?.0),
+        Err(ClusterError::VolumeUnknown(_)) => return Ok(Vec::new()),
+        found => found?.0,
     };
     let mut hosts = Vec::new();
-    for (host, epoch) in volume.iter().flat_map(|volume| to_end(volume, host)) {
+    for (host, epoch) in to_end(&volume, host) {
         give_back(asking, id, host, epoch).await?;
         hosts.push(host.to_owned());
     }
@@ -69,11 +65,7 @@ async fn give_back(asking: &Asking, id: &str, host: &str, epoch: u64) -> Result<
         let seen_lease_revision = volume.lease_revision;
         let (volume, host) = (volume.id, host.to_owned());
         let release = api::ReleaseLeaseRequest { volume, host, epoch, seen_lease_revision };
-        let give_back = |client: Client| {
-            let release = release.clone();
-            async move { client.release_lease(release).await }
-        };
-        match asking.ask(give_back).await {
+        match asking.call::<rpc::ReleaseLease>(release).await {
             Err(error) if error.is(Code::Aborted) && asking.pause().await => {}
             answer => return answer.map(drop),
         }

@@ -9,6 +9,7 @@ pub mod leases;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::rpc::{self, Rpc};
 use ballast_api::{Client, EndpointError, timeout_of, v1 as api};
 use ballast_secure::Certificates;
 use thiserror::Error;
@@ -40,16 +41,14 @@ const DAEMON_LAG: Duration = Duration::from_secs(2);
 /// does not know a volume is no proof: it may have just started.
 pub type IsDeleted = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
+pub type WithReplicas = (api::Volume, Vec<api::Replica>);
+
 #[derive(Debug, Error)]
 pub enum ClusterError {
     #[error("there is no volume {0:?}: see `ballastctl volume list`")]
     VolumeUnknown(String),
     #[error("volume {name:?} is still being created: {waits_for}")]
-    VolumeNotReady {
-        name: String,
-        /// What has to happen first.
-        waits_for: String,
-    },
+    VolumeNotReady { name: String, waits_for: String },
     /// The host was granted a lease while this call was unpublishing it.
     #[error(
         "the leases of volume {0:?} changed while this call ran: call again if it is still wanted"
@@ -157,6 +156,20 @@ impl Asking {
         }
     }
 
+    /// [`Asking::ask`] for one call of the API.
+    pub async fn call<R: Rpc>(&self, request: R::Request) -> Result<R::Response, ClusterError> {
+        self.ask(|client| {
+            let request = request.clone();
+            async move { client.call::<R>(request).await }
+        })
+        .await
+    }
+
+    /// The cluster's health, from a node that has joined if there is one.
+    pub async fn status(&self) -> Result<api::GetStatusResponse, ClusterError> {
+        self.ask(|client| async move { client.get_status(api::GetStatusRequest {}).await }).await
+    }
+
     /// Pauses before a retry so that concurrent changes can settle. Returns false if time is short.
     pub async fn pause(&self) -> bool {
         let is_time = self.deadline.saturating_duration_since(Instant::now()) > 2 * DAEMON_PAUSE;
@@ -167,32 +180,23 @@ impl Asking {
     }
 
     pub async fn nodes(&self) -> Result<Vec<api::Node>, ClusterError> {
-        let list =
-            |client: Client| async move { client.list_nodes(api::ListNodesRequest {}).await };
-        Ok(self.ask(list).await?.nodes)
+        Ok(self.call::<rpc::ListNodes>(api::ListNodesRequest {}).await?.nodes)
     }
 
     /// A volume by its id, with its replicas.
     ///
     /// # Errors
     /// [`ClusterError::VolumeUnknown`], also for a volume being deleted and for a name.
-    pub async fn volume(&self, id: &str) -> Result<(api::Volume, Vec<api::Replica>), ClusterError> {
+    pub async fn volume(&self, id: &str) -> Result<WithReplicas, ClusterError> {
         self.by_id(id, false).await
     }
 
     /// Like [`Asking::volume`], but sees every earlier commit. For callers that act on the result.
-    pub async fn volume_now(
-        &self,
-        id: &str,
-    ) -> Result<(api::Volume, Vec<api::Replica>), ClusterError> {
+    pub async fn volume_now(&self, id: &str) -> Result<WithReplicas, ClusterError> {
         self.by_id(id, true).await
     }
 
-    async fn by_id(
-        &self,
-        id: &str,
-        fresh: bool,
-    ) -> Result<(api::Volume, Vec<api::Replica>), ClusterError> {
+    async fn by_id(&self, id: &str, fresh: bool) -> Result<WithReplicas, ClusterError> {
         let found = if names::is_volume_id(id) { self.get(id, fresh).await? } else { None };
         found.ok_or_else(|| ClusterError::VolumeUnknown(id.to_owned()))
     }
@@ -211,10 +215,7 @@ impl Asking {
     }
 
     /// A volume by its name or id, if there is one.
-    pub async fn find(
-        &self,
-        volume: &str,
-    ) -> Result<Option<(api::Volume, Vec<api::Replica>)>, ClusterError> {
+    pub async fn find(&self, volume: &str) -> Result<Option<WithReplicas>, ClusterError> {
         self.get(volume, false).await
     }
 
@@ -223,16 +224,9 @@ impl Asking {
         Ok(self.get(volume, true).await?.map(|(volume, _)| volume))
     }
 
-    async fn get(
-        &self,
-        volume: &str,
-        fresh: bool,
-    ) -> Result<Option<(api::Volume, Vec<api::Replica>)>, ClusterError> {
-        let get = |client: Client| {
-            let request = api::GetVolumeRequest { volume: volume.to_owned(), fresh };
-            async move { client.get_volume(request).await }
-        };
-        let answer = match self.ask(get).await {
+    async fn get(&self, volume: &str, fresh: bool) -> Result<Option<WithReplicas>, ClusterError> {
+        let request = api::GetVolumeRequest { volume: volume.to_owned(), fresh };
+        let answer = match self.call::<rpc::GetVolume>(request).await {
             Err(error) if error.is(Code::NotFound) => return Ok(None),
             answer => answer?,
         };

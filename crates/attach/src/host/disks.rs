@@ -109,9 +109,9 @@ impl Drop for Pin {
     }
 }
 
-/// Whether a block of a device or file can be read with `O_DIRECT`.
-pub fn read_past_caches(path: &Path, offset: u64) -> bool {
-    read_directly(path, offset).is_ok()
+/// Whether [`read_block`] succeeds.
+pub fn can_be_read(path: &Path, offset: u64, time: Duration) -> bool {
+    read_block(path, offset, time).is_ok()
 }
 
 /// Reads a block of a device or file with `O_DIRECT`.

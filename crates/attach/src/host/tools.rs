@@ -46,13 +46,9 @@ fn run_with(
     use std::os::unix::process::ExitStatusExt;
     let missing = |error| HostError::ProgramMissing { program: program.to_owned(), error };
     let start = Instant::now();
+    let signal = if if_left == IfLeft::Dies { "KILL" } else { "clear" };
     let mut child = Command::new("setpriv")
-        .args([
-            "--pdeathsig",
-            if if_left == IfLeft::Dies { "KILL" } else { "clear" },
-            "--",
-            program,
-        ])
+        .args(["--pdeathsig", signal, "--", program])
         .args(arguments)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

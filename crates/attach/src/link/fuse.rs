@@ -43,33 +43,27 @@ pub struct Request<'a> {
     pub operation: Operation<'a>,
 }
 
-/// The operations that a loop device generates.
+/// The operations that a loop device generates. Offsets and lengths are in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation<'a> {
     /// The greeting, with the kernel's version and flags.
     Init {
         major: u32,
-        /// What the kernel can do.
         flags: u32,
     },
     /// Size and kind of the file.
     GetAttributes,
     Open,
     Read {
-        /// Start, in bytes.
         offset: u64,
-        /// Length in bytes.
         length: u32,
     },
     Write {
-        /// Start, in bytes.
         offset: u64,
         data: &'a [u8],
     },
     Zero {
-        /// Start, in bytes.
         offset: u64,
-        /// Length in bytes.
         length: u64,
     },
     /// Make durable what was written.

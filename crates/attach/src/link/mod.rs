@@ -98,7 +98,7 @@ pub fn main(words: impl Iterator<Item = std::ffi::OsString>) -> ExitCode {
 }
 
 /// Serves until the file is unmounted.
-pub fn run(cli: &LinkCli) -> Result<(), LinkError> {
+fn run(cli: &LinkCli) -> Result<(), LinkError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let route = Route::new(cli.socket.as_ref(), &cli.addresses).own_first();
@@ -132,7 +132,7 @@ pub fn run(cli: &LinkCli) -> Result<(), LinkError> {
 }
 
 #[derive(Debug, Error)]
-pub enum LinkError {
+enum LinkError {
     /// No server opened the export.
     #[error(transparent)]
     Connect(#[from] ConnectError),
@@ -144,7 +144,7 @@ pub enum LinkError {
 }
 
 impl LinkError {
-    pub fn exit_code(&self) -> u8 {
+    fn exit_code(&self) -> u8 {
         match self {
             LinkError::Connect(ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {
                 LEASE_OVER_EXIT

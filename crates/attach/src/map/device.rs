@@ -13,7 +13,7 @@ use super::record::Record;
 use super::{MapError, supervisor, warn};
 use crate::attacher::fuse::FuseAttacher;
 use crate::attacher::kernel::{self, KernelAttacher};
-use crate::attacher::{Attacher, State};
+use crate::attacher::{Attacher, Reach, State};
 use crate::host::{HostError, disks, mounts, poll, processes, release, tools, within};
 use crate::limits::DEVICE_TIME;
 use crate::protocols::Nbd;
@@ -39,8 +39,13 @@ pub(super) fn is_by_kernel(nbd: Nbd) -> Result<bool, MapError> {
 fn attacher(folder: &Path, record: &Record) -> Result<Box<dyn Attacher>, HostError> {
     Ok(match record.kernel {
         true => Box::new(KernelAttacher::unwatching(&record.holder, folder)),
-        false => Box::new(FuseAttacher::new(folder, &supervisor::program()?)),
+        false => Box::new(fuse_attacher(folder)?),
     })
+}
+
+/// Only finds and removes devices, so it needs no way to the servers.
+fn fuse_attacher(folder: &Path) -> Result<FuseAttacher, HostError> {
+    Ok(FuseAttacher::new(folder, &supervisor::program()?, Reach::default()))
 }
 
 /// The device, working or broken.
@@ -81,8 +86,7 @@ pub(super) fn remove(folder: &Path, record: &Record, time: Duration) -> Result<(
     } else {
         drop(claimed);
         // /proc may not show every user, so the link keeps serving until the device is gone.
-        match FuseAttacher::new(folder, &supervisor::program()?).remove_device(&record.attachment())
-        {
+        match fuse_attacher(folder)?.remove_device(&record.attachment()) {
             Err(HostError::Slow { .. }) => {
                 let user =
                     "by a process that can't be seen; it goes when that closes it".to_owned();

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::{Client, v1 as api};
+use ballast_api::v1 as api;
 use ballast_secure::Certificates;
 use tokio::task::JoinSet;
 use tonic::Code;
@@ -81,15 +81,10 @@ pub(super) async fn take(asking: &Asking, record: &Record) -> Result<u64, Cluste
     }
 }
 
-pub(super) async fn cluster_id(asking: &Asking) -> Result<String, ClusterError> {
-    let status = |client: Client| async move { client.get_status(api::GetStatusRequest {}).await };
-    Ok(asking.ask(status).await?.cluster_id)
-}
-
 /// Whether the cluster that answers is known not to be a mapping's.
 pub(super) async fn is_foreign(asking: &Asking, record: &Record) -> Result<bool, ClusterError> {
     let Some(own) = &record.cluster_id else { return Ok(false) };
-    Ok(cluster_id(asking).await? != *own)
+    Ok(asking.status().await?.cluster_id != *own)
 }
 
 /// Whether this node belongs to the mapping's cluster, so that its reply about the lease counts.

@@ -27,7 +27,8 @@ use crate::host::{HostError, mounts, wait_for};
 use crate::protocols::Nbd;
 use crate::{link, names};
 pub use error::MapError;
-use record::{Locked, Record};
+use record::Locked;
+pub use record::Record;
 
 /// Timeout for queries that a command can do without. A node waits a second for a silent peer.
 const ASIDE_TIME: Duration = Duration::from_secs(4);
@@ -77,19 +78,11 @@ pub enum Condition {
 /// A volume that is mapped, or was.
 #[derive(Debug)]
 pub struct Mapping {
-    pub volume: String,
-    pub volume_id: String,
+    pub record: Record,
     /// Its device, working or broken.
     pub device: Option<PathBuf>,
+    /// The size that the device has now.
     pub size_bytes: Option<u64>,
-    pub read_only: bool,
-    /// By the kernel's NBD client, not by a link.
-    pub kernel: bool,
-    /// The host of its lease.
-    pub holder: String,
-    pub epoch: u64,
-    /// The servers that it can fail over to.
-    pub addresses: Vec<String>,
     pub condition: Condition,
 }
 
@@ -240,7 +233,7 @@ impl Mappings {
         let mut record = Record {
             volume: volume.name,
             volume_id: volume.id,
-            cluster_id: Some(lease::cluster_id(&asking.anew(self.time)).await?),
+            cluster_id: Some(asking.anew(self.time).status().await?.cluster_id),
             holder: lease::new_holder()?,
             given_to: self.host(),
             tls_dir: self.tls_dir(),
@@ -368,18 +361,5 @@ fn describe(folder: &Path, record: Record) -> Result<Mapping, HostError> {
     };
     let device = device::any(folder, &record)?;
     let size_bytes = device.as_deref().and_then(device::size);
-    let holder = record.lease_host().to_owned();
-    let Record { volume, volume_id, epoch, read_only, kernel, addresses, .. } = record;
-    Ok(Mapping {
-        volume,
-        volume_id,
-        device,
-        size_bytes,
-        read_only,
-        kernel,
-        holder,
-        epoch,
-        addresses,
-        condition,
-    })
+    Ok(Mapping { record, device, size_bytes, condition })
 }

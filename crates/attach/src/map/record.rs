@@ -24,7 +24,7 @@ const RECORD: &str = "mapping.json";
 
 /// A mapping's record. Other versions read it: fields may be added, never changed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Record {
+pub struct Record {
     pub volume: String,
     pub volume_id: String,
     /// `None` in records from older versions.
@@ -69,7 +69,8 @@ impl Record {
         files::remove(&folder.join(RECORD))
     }
 
-    pub(super) fn lease_host(&self) -> &str {
+    /// The host that the lease names.
+    pub fn lease_host(&self) -> &str {
         self.given_to.as_deref().unwrap_or(&self.holder)
     }
 

@@ -143,7 +143,7 @@ fn supervise(
 ) -> Result<(), MapError> {
     let attacher: Box<dyn Attacher> = match record.kernel {
         true => Box::new(KernelAttacher::new(&record.holder, folder, None, reach, is_deleted)?),
-        false => Box::new(FuseAttacher::new(folder, &program()?).with(reach)),
+        false => Box::new(FuseAttacher::new(folder, &program()?, reach)),
     };
     let attachment = record.attachment();
     // `attach` replaces an unresponsive device, so skip it for a device that may be mounted.

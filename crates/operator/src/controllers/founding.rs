@@ -1,5 +1,6 @@
 //! Chooses the cluster's id, and decides whether a new cluster may be created.
 
+use ballast_block::names::DRIVER;
 use ballast_kubernetes::Objects;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
@@ -10,9 +11,6 @@ use crate::cluster::Cluster;
 use crate::error::Problem;
 use crate::record::{Record, Stage};
 use crate::settings::{Settings, Tls};
-
-/// The name of Ballast's CSI driver.
-const DRIVER: &str = "csi.ballast.storage";
 
 /// PersistentVolumes in one answer: a cluster may have more than fit the pod's memory.
 const PAGE_VOLUMES: u32 = 500;

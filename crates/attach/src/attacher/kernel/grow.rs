@@ -8,7 +8,8 @@
 use super::super::Attachment;
 use super::sockets::{is_lost, size_at};
 use super::sysfs::{self, path_of};
-use super::{BLOCK, Shared, Streams, can_be_read, tell_size, waits};
+use super::{BLOCK, Shared, Streams, tell_size, waits};
+use crate::host::disks::can_be_read;
 use crate::host::{HostError, disks, locked, poll};
 use crate::limits::{ANSWER_TIME, DEVICE_TIME};
 use crate::steps::{self, Step};

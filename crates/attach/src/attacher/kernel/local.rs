@@ -18,7 +18,8 @@ use nix::sys::socket::{
 use super::super::Attachment;
 use super::sockets::{attributes, is_lost};
 use super::sysfs::{backend, of_volume, ours, path_of};
-use super::{Shared, Streams, TIMEOUT, can_be_read, number, reconfigure, time_out};
+use super::{Shared, Streams, TIMEOUT, number, reconfigure, time_out};
+use crate::host::disks::can_be_read;
 use crate::host::{HostError, poll};
 use crate::limits::{DEVICE_TIME, NOTICE_TIME, SOCKET_BUFFER_BYTES};
 

@@ -13,8 +13,9 @@ use std::time::Instant;
 use super::crew::at_once;
 use super::record::{Ends, Record};
 use super::sysfs::{self, ours, path_of, queues};
-use super::{Shared, Streams, can_be_read, local, sockets};
+use super::{Shared, Streams, local, sockets};
 use crate::address::Address;
+use crate::host::disks::can_be_read;
 use crate::host::{HostError, tools};
 use crate::limits::{ANSWER_TIME, DEVICE_TIME, GREETING_TIME, REPAIRS_AT_ONCE, SILENCE_TIME};
 

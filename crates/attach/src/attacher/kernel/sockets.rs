@@ -85,21 +85,19 @@ pub(super) fn open(
             let opened = runtime.block_on(open_at(own, address, &names, &attachment.volume_id));
             match opened.inspect_err(|error| round.failed(error)) {
                 Ok(opened) => return Ok(opened),
-                Err(error) => match error {
-                    ConnectError::Refused { meaning: Meaning::LeaseOver, .. } => {
-                        return Err(NotOpen::LeaseOver(error));
-                    }
-                    ConnectError::Refused { meaning: Meaning::NoVolume, .. } => {
-                        last = NotOpen::NoVolume(error);
-                    }
-                    // Our volume may have been deleted and its name reused.
-                    ConnectError::OtherVolume { .. } => {
-                        tracing::warn!(%error, "cannot use this server; trying the next");
-                        last = NotOpen::NoVolume(error);
-                    }
-                    _ if matches!(last, NotOpen::NoVolume(_)) => {}
-                    _ => last = NotOpen::yet(error),
-                },
+                Err(error @ ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {
+                    return Err(NotOpen::LeaseOver(error));
+                }
+                Err(error @ ConnectError::Refused { meaning: Meaning::NoVolume, .. }) => {
+                    last = NotOpen::NoVolume(error);
+                }
+                // Our volume may have been deleted and its name reused.
+                Err(error @ ConnectError::OtherVolume { .. }) => {
+                    tracing::warn!(%error, "cannot use this server; trying the next");
+                    last = NotOpen::NoVolume(error);
+                }
+                Err(_) if matches!(last, NotOpen::NoVolume(_)) => {}
+                Err(error) => last = NotOpen::yet(error),
             }
         }
         if start.elapsed() >= time {

@@ -119,7 +119,7 @@ fn warn(made: &Made, asked: Nbd, socket: Option<&Address>) -> std::io::Result<()
             path.display()
         )?;
     }
-    if !made.mapping.kernel && asked == Nbd::Auto {
+    if !made.mapping.record.kernel && asked == Nbd::Auto {
         writeln!(
             errors,
             "warning: mapped through FUSE, which can hang when memory is short: for production, \
@@ -132,7 +132,7 @@ fn warn(made: &Made, asked: Nbd, socket: Option<&Address>) -> std::io::Result<()
             "warning: no second node answers among {}, so the device waits if its node is lost: \
              unless the others are only down, unmap and map again with all nodes in --endpoint or \
              --nbd-address",
-            made.mapping.addresses.join(", ")
+            made.mapping.record.addresses.join(", ")
         )?;
     }
     Ok(())
@@ -152,29 +152,30 @@ fn state_name(mapping: &Mapping) -> &'static str {
 }
 
 fn json(mapping: &Mapping) -> impl Serialize {
+    let record = &mapping.record;
     object!(
-        volume: &mapping.volume,
-        volume_id: &mapping.volume_id,
+        volume: &record.volume,
+        volume_id: &record.volume_id,
         device: device(mapping),
         size_bytes: mapping.size_bytes,
-        read_only: mapping.read_only,
+        read_only: record.read_only,
         state: state_name(mapping),
-        nbd: if mapping.kernel { "kernel" } else { "fuse" },
-        nbd_addresses: &mapping.addresses,
-        host: &mapping.holder,
-        epoch: mapping.epoch,
+        nbd: if record.kernel { "kernel" } else { "fuse" },
+        nbd_addresses: &record.addresses,
+        host: record.lease_host(),
+        epoch: record.epoch,
     )
 }
 
 fn table(mappings: &[Mapping]) -> String {
     list(["VOLUME", "DEVICE", "SIZE", "ACCESS", "STATE", "LEASED TO"], mappings, |mapping| {
         [
-            mapping.volume.clone(),
+            mapping.record.volume.clone(),
             or_dash(device(mapping)),
             or_dash(mapping.size_bytes.map(show_size)),
-            access(mapping.read_only),
+            access(mapping.record.read_only),
             state_name(mapping).to_owned(),
-            mapping.holder.clone(),
+            mapping.record.lease_host().to_owned(),
         ]
     })
 }
