@@ -35,7 +35,7 @@ impl PublishContext {
         let pairs = [
             (VOLUME, self.volume.clone()),
             (EPOCH, self.epoch.to_string()),
-            (MODE, mode_name(self.mode).to_owned()),
+            (MODE, self.mode.name().to_owned()),
             (READ_ONLY, self.read_only.to_string()),
             (ADDRESSES, addresses.join(",")),
         ];
@@ -60,7 +60,10 @@ impl PublishContext {
         Ok(PublishContext {
             volume: volume.to_owned(),
             epoch: epoch.parse().map_err(|_| wrong(EPOCH, epoch))?,
-            mode: mode_named(mode).ok_or_else(|| wrong(MODE, mode))?,
+            mode: MODES
+                .into_iter()
+                .find(|known| known.name() == mode)
+                .ok_or_else(|| wrong(MODE, mode))?,
             read_only: read_only.parse().map_err(|_| wrong(READ_ONLY, read_only))?,
             addresses: parse_addresses(addresses).map_err(|address| wrong(ADDRESSES, &address))?,
         })
@@ -72,21 +75,13 @@ impl PublishContext {
     }
 }
 
-const MODES: [(LeaseMode, &str); 5] = [
-    (LeaseMode::SingleNodeWriter, "single-node-writer"),
-    (LeaseMode::SingleNodeMultiWriter, "single-node-multi-writer"),
-    (LeaseMode::SingleNodePublisher, "single-node-publisher"),
-    (LeaseMode::Readers, "readers"),
-    (LeaseMode::Writers, "writers"),
+const MODES: [LeaseMode; 5] = [
+    LeaseMode::SingleNodeWriter,
+    LeaseMode::SingleNodeMultiWriter,
+    LeaseMode::SingleNodePublisher,
+    LeaseMode::Readers,
+    LeaseMode::Writers,
 ];
-
-fn mode_name(mode: LeaseMode) -> &'static str {
-    MODES.iter().find(|(known, _)| *known == mode).map_or("unspecified", |(_, name)| name)
-}
-
-fn mode_named(text: &str) -> Option<LeaseMode> {
-    MODES.iter().find(|(_, name)| *name == text).map(|(mode, _)| *mode)
-}
 
 #[cfg(test)]
 mod tests {
@@ -94,7 +89,10 @@ mod tests {
 
     #[test]
     fn a_context_survives_the_orchestrator() {
-        for (mode, _) in MODES {
+        let stored =
+            "single-node-writer single-node-multi-writer single-node-publisher readers writers";
+        assert_eq!(MODES.map(LeaseMode::name).join(" "), stored);
+        for mode in MODES {
             let context = PublishContext {
                 volume: "db-0".to_owned(),
                 epoch: 7,

@@ -226,7 +226,7 @@ impl CallError {
             | CallError::PathInvalid { .. }
             | CallError::FlagInvalid(_)
             | CallError::CapacityInvalid(_) => Code::InvalidArgument,
-            CallError::CapacityOutOfRange(_) => Code::OutOfRange,
+            CallError::CapacityOutOfRange(_) | CallError::OffsetNegative(_) => Code::OutOfRange,
             CallError::VolumeDiffers { .. }
             | CallError::StagedDiffers(_)
             | CallError::PublishedDiffers { .. } => Code::AlreadyExists,
@@ -252,7 +252,6 @@ impl CallError {
             | CallError::ClassUnread(_)
             | CallError::BackupNotReady(_)
             | CallError::SnapshotUndecided { .. } => Code::Unavailable,
-            CallError::OffsetNegative(_) => Code::OutOfRange,
             CallError::TokenInvalid(_)
             | CallError::CallRunning(_)
             | CallError::Restoring { .. }

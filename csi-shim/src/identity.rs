@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ballast_api::rpc;
 use ballast_attach::cluster::Cluster;
 use tonic::{Request, Response, Status};
 
@@ -17,17 +18,13 @@ use crate::v1::{
 const PROBE_TIME: Duration = Duration::from_millis(800);
 
 pub struct IdentityService {
-    cluster: Cluster,
-    with_controller: bool,
+    pub cluster: Cluster,
+    /// Whether the Controller service is served too.
+    pub with_controller: bool,
 }
 
 impl IdentityService {
-    /// `with_controller`: whether the Controller service is served beside it.
-    pub fn new(cluster: Cluster, with_controller: bool) -> IdentityService {
-        IdentityService { cluster, with_controller }
-    }
-
-    pub fn capabilities(&self) -> Vec<PluginCapability> {
+    fn capabilities(&self) -> Vec<PluginCapability> {
         let service = |kind: service::Type| Type::Service(Service { r#type: kind as i32 });
         let expansion = |kind: volume_expansion::Type| {
             Type::VolumeExpansion(VolumeExpansion { r#type: kind as i32 })
@@ -68,10 +65,8 @@ impl Identity for IdentityService {
     /// Always reports ready: an unreachable cluster is no reason to restart the driver, and calls
     /// that need the cluster report that themselves. The first probe only opens the connections.
     async fn probe(&self, _: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {
-        let health = self.cluster.within(PROBE_TIME);
-        let answer =
-            health.ask(|client| async move { client.health(Default::default()).await }).await;
-        if let Err(error) = answer {
+        let asking = self.cluster.within(PROBE_TIME);
+        if let Err(error) = asking.call::<rpc::Health>(Default::default()).await {
             tracing::warn!(refusal = %error, "no storage node answers: check that ballastd runs");
         }
         Ok(Response::new(ProbeResponse { ready: Some(true) }))

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use ballast_api::v1 as api;
+use ballast_api::{rpc, v1 as api};
 use ballast_attach::cluster::Cluster;
 use ballast_attach::names::is_volume_id;
 use tokio::sync::mpsc;
@@ -67,14 +67,6 @@ impl Listing {
         Ok(Self { cluster: cluster.clone(), next, most })
     }
 
-    async fn page(&self) -> Result<api::ListChangedBlocksResponse, CallError> {
-        self.cluster
-            .within(METADATA_PAGE_TIME)
-            .ask(async |client| client.list_changed_blocks(self.next.clone()).await)
-            .await
-            .map_err(CallError::from)
-    }
-
     fn stream<M: Send + 'static>(self, message: MakeMessage<M>) -> Response<Messages<M>> {
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
@@ -96,7 +88,8 @@ impl Listing {
     ) -> Result<(), CallError> {
         let mut has_sent = false;
         while !sender.is_closed() {
-            let page = self.page().await?;
+            let asking = self.cluster.within(METADATA_PAGE_TIME);
+            let page = asking.call::<rpc::ListChangedBlocks>(self.next.clone()).await?;
             let is_last = page.next_offset_bytes >= page.size_bytes;
             has_sent |= !page.extents.is_empty();
             let empty = (is_last && !has_sent).then_some(&[][..]);

@@ -9,7 +9,7 @@
 //! and ends with that lease. Its name follows from the volume's id and the host, so the controller
 //! finds the copy of a host that is dead.
 
-use ballast_api::v1 as api;
+use ballast_api::{rpc, v1 as api};
 use ballast_attach::cluster::leases::{end_leases, take_lease};
 use ballast_attach::cluster::{Asking, ClusterError};
 use ballast_attach::host::HostError;
@@ -105,5 +105,5 @@ async fn find(
 async fn remove(asking: &Asking, copy_id: &str) -> Result<(), ClusterError> {
     end_leases(asking, copy_id, "").await?;
     let request = api::DeleteVolumeRequest { volume: copy_id.to_owned() };
-    asking.ask(async |client| client.delete_volume(request.clone()).await).await.map(drop)
+    asking.call::<rpc::DeleteVolume>(request).await.map(drop)
 }

@@ -1,6 +1,5 @@
 //! The process: its socket, its services, its end.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
@@ -101,11 +100,12 @@ async fn serve(cli: Cli) -> Result<(), ServeError> {
     ballast_attach::tls::follow_renewals(own.as_ref());
     let cluster = Cluster::new(&cli.ballast, own.clone())?;
     let kubernetes = kubernetes(&cli)?;
-    let identity = IdentityService::new(cluster.clone(), cli.mode.controller());
+    let identity =
+        IdentityService { cluster: cluster.clone(), with_controller: cli.mode.controller() };
     let controller = cli.mode.controller().then(|| {
         let hosts = match cli.hosts {
             HostRule::Any => Hosts::Any,
-            HostRule::Known => Hosts::Known(node_id.iter().cloned().collect::<BTreeSet<_>>()),
+            HostRule::Known => Hosts::Known(node_id.iter().cloned().collect()),
         };
         ControllerService::new(cluster.clone(), hosts, cli.nbd_port)
             .with_kubernetes(kubernetes)

@@ -5,7 +5,7 @@
 //! id that it was told, and would take a second backup's success for that one's.
 
 use ballast_api::names::fnv;
-use ballast_api::v1 as api;
+use ballast_api::{rpc, v1 as api};
 use ballast_attach::cluster::Asking;
 use ballast_attach::names::is_volume_id;
 use tonic::Code;
@@ -27,8 +27,7 @@ pub(super) async fn create(
     asking: &Asking,
     request: api::CreateNamedBackupRequest,
 ) -> Result<Snapshot, CallError> {
-    let backup =
-        asking.ask(async |client| client.create_named_backup(request.clone()).await).await?;
+    let backup = asking.call::<rpc::CreateNamedBackup>(request.clone()).await?;
     if !backup.ready && !backup.failed && !backup.problem.is_empty() {
         // An answer that has the id has no room for a reason.
         tracing::warn!(name = request.name, problem = backup.problem, "the backup waits");
@@ -39,12 +38,12 @@ pub(super) async fn create(
 /// The backup, ready or not. Never NOT_FOUND while its repository can't be read.
 pub(super) async fn find(asking: &Asking, handle: &str) -> Result<Snapshot, CallError> {
     let request = api::HandleRequest { handle: handle.to_owned() };
-    to_csi(asking.ask(async |client| client.get_named_backup(request.clone()).await).await?)
+    to_csi(asking.call::<rpc::GetNamedBackup>(request).await?)
 }
 
 pub(super) async fn delete(asking: &Asking, handle: &str) -> Result<(), CallError> {
     let request = api::HandleRequest { handle: handle.to_owned() };
-    match asking.ask(async |client| client.delete_named_backup(request.clone()).await).await {
+    match asking.call::<rpc::DeleteNamedBackup>(request).await {
         Err(seen) if seen.is(Code::FailedPrecondition) => Err(CallError::BackupKept(seen)),
         deleted => deleted.map(drop).map_err(CallError::from),
     }
@@ -92,7 +91,7 @@ pub(super) async fn restore(
         volume: Some(volume),
         ..Default::default()
     };
-    Ok(asking.ask(async |client| client.restore_backup(request.clone()).await).await?.volume)
+    Ok(asking.call::<rpc::RestoreBackup>(request).await?.volume)
 }
 
 /// Waits until a volume is filled. The cluster removes it if its job fails, so no final error
@@ -119,8 +118,7 @@ pub(super) async fn filled(asking: &Asking, volume: api::Volume) -> Result<api::
 /// # Errors
 /// [`CallError::RestoreFailed`] if that has failed or was cancelled.
 async fn last_restore(asking: &Asking, name: &str) -> Result<Option<api::Job>, CallError> {
-    let jobs =
-        asking.ask(async |client| client.list_jobs(api::ListJobsRequest {}).await).await?.jobs;
+    let jobs = asking.call::<rpc::ListJobs>(api::ListJobsRequest {}).await?.jobs;
     let job = jobs.into_iter().rfind(|job| job.kind == "restore" && job.name == name);
     let (number, problem) = match &job {
         Some(job) if job.state() == api::JobState::Failed => (job.number, job.problem.clone()),

@@ -9,10 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use ballast_api::v1 as api;
+use ballast_api::{rpc, v1 as api};
 use ballast_attach::cluster::Asking;
 use ballast_block::BLOCK_SIZE;
 use ballast_block::limits::{VOLUME_BYTES_MAX, VOLUME_BYTES_MIN};
@@ -49,10 +48,8 @@ impl Surveys {
         if let Some(survey) = last().clone().filter(|survey| start < survey.usable_until) {
             return Ok(survey);
         }
-        let (pools, nodes) = (
-            asking.ask(async |client| client.list_pools(Default::default()).await).await?.pools,
-            asking.nodes().await?,
-        );
+        let pools = asking.call::<rpc::ListPools>(Default::default()).await?.pools;
+        let nodes = asking.nodes().await?;
         let usable_until = Instant::now() + start.elapsed().min(CAPACITY_REUSE_TIME);
         Ok(Arc::clone(last().insert(Arc::new(Survey { pools, nodes, usable_until }))))
     }

@@ -4,17 +4,17 @@
 //! its group: the sidecar never deletes a snapshot that ListSnapshots shows in a group, and Velero
 //! deletes nothing but members.
 
-use ballast_api::v1 as api;
+use ballast_api::{rpc, v1 as api};
 use ballast_attach::cluster::{Asking, ClusterError};
 use ballast_attach::names::is_volume_id;
 use tonic::{Code, Request, Response, Status};
 
 use super::ControllerService;
 use super::snapshots::{self, time_of, undecided_unless_refused};
-use crate::answer::answer;
+use crate::answer::service;
 use crate::error::{CallError, required};
 use crate::v1::group_controller_server::GroupController;
-use crate::v1::group_controller_service_capability::{Rpc, Type, rpc};
+use crate::v1::group_controller_service_capability::{self as capability, Rpc, Type};
 use crate::v1::*;
 use crate::{names, parameters};
 
@@ -38,13 +38,11 @@ impl ControllerService {
         let _held = self.hold_snapshot(&format!("group/{name}"))?;
         let request =
             api::CreateSnapshotGroupRequest { name: name.clone(), volumes, ..Default::default() };
-        let created = asking
-            .ask(async |client| client.create_snapshot_group(request.clone()).await)
+        let group = asking
+            .call::<rpc::CreateSnapshotGroup>(request)
             .await
-            .map_err(CallError::from);
-        let group = created
-            .and_then(|answer| Ok(answer.group.ok_or(ClusterError::AnswerIncomplete("group"))?))
-            .map_err(|error| undecided_unless_refused(name, error))?;
+            .and_then(|answer| answer.group.ok_or(ClusterError::AnswerIncomplete("group")))
+            .map_err(|error| undecided_unless_refused(name, error.into()))?;
         Ok(CreateVolumeGroupSnapshotResponse { group_snapshot: Some(to_csi(&group)) })
     }
 }
@@ -56,7 +54,7 @@ async fn delete(
 ) -> Result<DeleteVolumeGroupSnapshotResponse, CallError> {
     if let Some(group) = find(asking, &request.group_snapshot_id, &request.snapshot_ids).await? {
         let request = api::DeleteSnapshotGroupRequest { group: group.id.clone(), force: false };
-        asking.ask(async |client| client.delete_snapshot_group(request.clone()).await).await?;
+        asking.call::<rpc::DeleteSnapshotGroup>(request).await?;
     }
     Ok(DeleteVolumeGroupSnapshotResponse {})
 }
@@ -81,11 +79,10 @@ async fn find(
         return Ok(None);
     }
     let request = api::GetSnapshotGroupRequest { group: id.to_owned(), fresh: true };
-    let group =
-        match asking.ask(async |client| client.get_snapshot_group(request.clone()).await).await {
-            Err(error) if error.is(Code::NotFound) => return Ok(None),
-            found => found?.group,
-        };
+    let group = match asking.call::<rpc::GetSnapshotGroup>(request).await {
+        Err(error) if error.is(Code::NotFound) => return Ok(None),
+        found => found?.group,
+    };
     let group = group.ok_or(ClusterError::AnswerIncomplete("group"))?;
     let own =
         || group.snapshots.iter().map(|snapshot| &snapshot.id).chain(&group.deleted_snapshot_ids);
@@ -110,47 +107,25 @@ fn to_csi(group: &api::SnapshotGroup) -> VolumeGroupSnapshot {
     }
 }
 
-#[tonic::async_trait]
-impl GroupController for ControllerService {
+service! {
+    impl GroupController for ControllerService {
+        create_volume_group_snapshot(CreateVolumeGroupSnapshotRequest.name)
+            -> CreateVolumeGroupSnapshotResponse
+            = change(async |this, asking, request| this.create_group(&asking, request).await);
+        delete_volume_group_snapshot(DeleteVolumeGroupSnapshotRequest.group_snapshot_id)
+            -> DeleteVolumeGroupSnapshotResponse
+            = change(async |_, asking, request| delete(&asking, &request).await);
+        get_volume_group_snapshot(GetVolumeGroupSnapshotRequest.group_snapshot_id)
+            -> GetVolumeGroupSnapshotResponse
+            = read(async |_, asking, request| get(&asking, &request).await);
+    }
+
     async fn group_controller_get_capabilities(
         &self,
         _: Request<GroupControllerGetCapabilitiesRequest>,
     ) -> Result<Response<GroupControllerGetCapabilitiesResponse>, Status> {
-        let all = Rpc { r#type: rpc::Type::CreateDeleteGetVolumeGroupSnapshot as i32 };
+        let all = Rpc { r#type: capability::rpc::Type::CreateDeleteGetVolumeGroupSnapshot as i32 };
         let capabilities = vec![GroupControllerServiceCapability { r#type: Some(Type::Rpc(all)) }];
         Ok(Response::new(GroupControllerGetCapabilitiesResponse { capabilities }))
-    }
-
-    async fn create_volume_group_snapshot(
-        &self,
-        request: Request<CreateVolumeGroupSnapshotRequest>,
-    ) -> Result<Response<CreateVolumeGroupSnapshotResponse>, Status> {
-        let about = request.get_ref().name.clone();
-        self.work(
-            "CreateVolumeGroupSnapshot",
-            request,
-            about,
-            async |controller, asking, request| controller.create_group(&asking, request).await,
-        )
-        .await
-    }
-
-    async fn delete_volume_group_snapshot(
-        &self,
-        request: Request<DeleteVolumeGroupSnapshotRequest>,
-    ) -> Result<Response<DeleteVolumeGroupSnapshotResponse>, Status> {
-        let about = request.get_ref().group_snapshot_id.clone();
-        self.work("DeleteVolumeGroupSnapshot", request, about, async |_, asking, request| {
-            delete(&asking, &request).await
-        })
-        .await
-    }
-
-    async fn get_volume_group_snapshot(
-        &self,
-        request: Request<GetVolumeGroupSnapshotRequest>,
-    ) -> Result<Response<GetVolumeGroupSnapshotResponse>, Status> {
-        let (asking, request) = (self.cluster.asked_by(&request), request.into_inner());
-        answer("GetVolumeGroupSnapshot", &request.group_snapshot_id, get(&asking, &request).await)
     }
 }

@@ -3,8 +3,8 @@
 //! Every volume of the cluster is listed, whoever made it. A token is the cluster's own: it stays
 //! good when volumes come and go between pages.
 
-use ballast_api::v1 as api;
-use ballast_attach::cluster::Asking;
+use ballast_api::{rpc, v1 as api};
+use ballast_attach::cluster::{Asking, ClusterError};
 use tonic::Code;
 
 use super::create::to_csi;
@@ -38,35 +38,51 @@ pub(super) async fn unhealthy(
     Ok(ControllerListVolumeHealthResponse { entries, next_token })
 }
 
-/// One page and the next one's token; all entries when no length is given.
+/// Some entries, and the token of those that follow.
+type Page<T> = (Vec<T>, String);
+
+/// A page of the volumes for which there is an `entry`.
 async fn page<T>(
     asking: &Asking,
-    length: i32,
+    max_entries: i32,
     token: &str,
     entry: fn(&api::Volume) -> Option<T>,
-) -> Result<(Vec<T>, String), CallError> {
-    let wanted = usize::try_from(length).map_err(|_| CallError::EntriesInvalid(length))?;
+) -> Result<Page<T>, CallError> {
+    let ask = |page_size, page_token| async move {
+        let request = api::ListVolumesRequest { page_size, page_token };
+        let mut page = asking.call::<rpc::ListVolumes>(request).await?;
+        page.volumes.retain(|volume| volume.phase() != api::VolumePhase::Deleting);
+        Ok((page.volumes.iter().filter_map(entry).collect(), page.next_page_token))
+    };
+    join_pages(page_length(max_entries)?, token, ask).await
+}
+
+pub(super) fn page_length(max_entries: i32) -> Result<usize, CallError> {
+    usize::try_from(max_entries).map_err(|_| CallError::EntriesInvalid(max_entries))
+}
+
+/// Joins the cluster's pages until they hold `wanted` entries (0: all). `ask` takes the size and
+/// the token of a page, and may leave entries out.
+pub(super) async fn join_pages<T, F: Future<Output = Result<Page<T>, ClusterError>>>(
+    wanted: usize,
+    token: &str,
+    ask: impl Fn(u32, String) -> F,
+) -> Result<Page<T>, CallError> {
     let (mut entries, mut token) = (Vec::new(), token.to_owned());
     loop {
-        let left = wanted.saturating_sub(entries.len());
-        let page = api::ListVolumesRequest {
-            page_size: u32::try_from(left).unwrap_or(0),
-            page_token: token.clone(),
-        };
-        let page = match asking.ask(async |client| client.list_volumes(page.clone()).await).await {
+        let left = u32::try_from(wanted.saturating_sub(entries.len())).unwrap_or(0);
+        let (page, next) = match ask(left, token.clone()).await {
             Err(error) if error.is(Code::InvalidArgument) => {
                 return Err(CallError::TokenInvalid(token));
             }
             page => page?,
         };
-        let there =
-            page.volumes.iter().filter(|volume| volume.phase() != api::VolumePhase::Deleting);
-        entries.extend(there.filter_map(entry));
-        let full = wanted != 0 && entries.len() >= wanted;
-        if full || page.next_page_token.is_empty() || page.next_page_token == token {
-            return Ok((entries, page.next_page_token));
+        entries.extend(page);
+        let is_full = wanted != 0 && entries.len() >= wanted;
+        if is_full || next.is_empty() || next == token {
+            return Ok((entries, next));
         }
-        token = page.next_page_token;
+        token = next;
     }
 }
 

@@ -19,7 +19,7 @@ use ballast_attach::cluster::{Asking, Cluster};
 use ballast_kubernetes::Kubernetes;
 use tonic::{Request, Response, Status};
 
-use crate::answer::answer;
+use crate::answer::{Call, service};
 use crate::error::CallError;
 use crate::locks::Locks;
 use crate::v1::controller_server::Controller;
@@ -69,16 +69,8 @@ pub struct ControllerService {
 impl ControllerService {
     /// For this cluster, whose nodes serve NBD on this port.
     pub fn new(cluster: Cluster, hosts: Hosts, nbd_port: u16) -> ControllerService {
-        let (locks, surveys) = Default::default();
-        ControllerService {
-            cluster,
-            hosts,
-            nbd_port,
-            locks,
-            surveys,
-            kubernetes: None,
-            own_host: None,
-        }
+        let (locks, surveys, kubernetes, own_host) = Default::default();
+        ControllerService { cluster, hosts, nbd_port, locks, surveys, kubernetes, own_host }
     }
 
     /// With this API to ask, the service honours the `allowedTopologies` of classes.
@@ -93,97 +85,76 @@ impl ControllerService {
 
     /// Runs a call to completion even if its caller has gone. Otherwise a lease request still in
     /// flight could land after the next caller's release, and the lease would remain.
-    async fn work<Q, A, F>(
+    async fn change<Q, A, F>(
         &self,
-        call: &'static str,
         request: Request<Q>,
-        about: String,
-        work: impl FnOnce(ControllerService, Asking, Q) -> F,
+        call: Call,
+        handler: impl FnOnce(ControllerService, Asking, Q) -> F,
     ) -> Result<Response<A>, Status>
     where
         A: Send + 'static,
         F: Future<Output = Result<A, CallError>> + Send + 'static,
     {
+        let (asking, name) = (self.cluster.asked_by(&request), call.name);
+        let work = handler(self.clone(), asking, request.into_inner());
+        let done = tokio::spawn(async move { call.answer(work.await) });
+        done.await.unwrap_or_else(|_| Err(CallError::CallBroken(name).into()))
+    }
+
+    /// Runs a call that changes nothing, and so may end with its caller.
+    async fn read<Q, A, F: Future<Output = Result<A, CallError>>>(
+        &self,
+        request: Request<Q>,
+        call: Call,
+        handler: impl FnOnce(ControllerService, Asking, Q) -> F,
+    ) -> Result<Response<A>, Status> {
         let asking = self.cluster.asked_by(&request);
-        let work = work(self.clone(), asking, request.into_inner());
-        let done = tokio::spawn(async move { answer(call, &about, work.await) });
-        done.await.unwrap_or_else(|_| Err(CallError::CallBroken(call).into()))
+        call.answer(handler(self.clone(), asking, request.into_inner()).await)
     }
 }
 
-#[tonic::async_trait]
-impl Controller for ControllerService {
-    async fn create_volume(
-        &self,
-        request: Request<CreateVolumeRequest>,
-    ) -> Result<Response<CreateVolumeResponse>, Status> {
-        let about = request.get_ref().name.clone();
-        self.work("CreateVolume", request, about, async |controller, asking, request| {
-            controller.create(&asking, &request).await
-        })
-        .await
-    }
+service! {
+    impl Controller for ControllerService {
+        create_volume(CreateVolumeRequest.name) -> CreateVolumeResponse
+            = change(async |this, asking, request| this.create(&asking, &request).await);
+        delete_volume(DeleteVolumeRequest.volume_id) -> DeleteVolumeResponse
+            = change(async |this, asking, request| this.delete(&asking, &request.volume_id).await);
+        controller_publish_volume(ControllerPublishVolumeRequest.volume_id)
+            -> ControllerPublishVolumeResponse
+            = change(async |this, asking, request| this.publish(&asking, &request).await);
+        controller_unpublish_volume(ControllerUnpublishVolumeRequest.volume_id)
+            -> ControllerUnpublishVolumeResponse
+            = change(async |this, asking, request| this.unpublish(&asking, &request).await);
+        controller_expand_volume(ControllerExpandVolumeRequest.volume_id)
+            -> ControllerExpandVolumeResponse
+            = change(async |this, asking, request| this.expand(&asking, &request).await);
+        controller_modify_volume(ControllerModifyVolumeRequest.volume_id)
+            -> ControllerModifyVolumeResponse
+            = change(async |this, asking, request| this.modify(&asking, &request).await);
+        create_snapshot(CreateSnapshotRequest.name) -> CreateSnapshotResponse
+            = change(async |this, asking, request| this.snapshot(&asking, &request).await);
+        delete_snapshot(DeleteSnapshotRequest.snapshot_id) -> DeleteSnapshotResponse
+            = change(async |this, asking, request| this.remove_snapshot(&asking, &request).await);
 
-    async fn delete_volume(
-        &self,
-        request: Request<DeleteVolumeRequest>,
-    ) -> Result<Response<DeleteVolumeResponse>, Status> {
-        let about = request.get_ref().volume_id.clone();
-        self.work("DeleteVolume", request, about, async |controller, asking, request| {
-            controller.delete(&asking, &request.volume_id).await
-        })
-        .await
-    }
-
-    async fn controller_publish_volume(
-        &self,
-        request: Request<ControllerPublishVolumeRequest>,
-    ) -> Result<Response<ControllerPublishVolumeResponse>, Status> {
-        let about = request.get_ref().volume_id.clone();
-        self.work("ControllerPublishVolume", request, about, async |controller, asking, request| {
-            controller.publish(&asking, &request).await
-        })
-        .await
-    }
-
-    async fn controller_unpublish_volume(
-        &self,
-        request: Request<ControllerUnpublishVolumeRequest>,
-    ) -> Result<Response<ControllerUnpublishVolumeResponse>, Status> {
-        let about = request.get_ref().volume_id.clone();
-        self.work(
-            "ControllerUnpublishVolume",
-            request,
-            about,
-            async |controller, asking, request| controller.unpublish(&asking, &request).await,
-        )
-        .await
-    }
-
-    async fn validate_volume_capabilities(
-        &self,
-        request: Request<ValidateVolumeCapabilitiesRequest>,
-    ) -> Result<Response<ValidateVolumeCapabilitiesResponse>, Status> {
-        let asking = self.cluster.asked_by(&request);
-        let request = request.into_inner();
-        let id = request.volume_id.clone();
-        answer("ValidateVolumeCapabilities", &id, self.validate(&asking, request).await)
-    }
-
-    async fn list_volumes(
-        &self,
-        request: Request<ListVolumesRequest>,
-    ) -> Result<Response<ListVolumesResponse>, Status> {
-        let asking = self.cluster.asked_by(&request);
-        answer("ListVolumes", "", list::volumes(&asking, &request.into_inner()).await)
-    }
-
-    async fn get_capacity(
-        &self,
-        request: Request<GetCapacityRequest>,
-    ) -> Result<Response<GetCapacityResponse>, Status> {
-        let asking = self.cluster.asked_by(&request);
-        answer("GetCapacity", "", self.capacity(&asking, &request.into_inner()).await)
+        validate_volume_capabilities(ValidateVolumeCapabilitiesRequest.volume_id)
+            -> ValidateVolumeCapabilitiesResponse
+            = read(async |this, asking, request| this.validate(&asking, request).await);
+        get_capacity(GetCapacityRequest) -> GetCapacityResponse
+            = read(async |this, asking, request| this.capacity(&asking, &request).await);
+        list_volumes(ListVolumesRequest) -> ListVolumesResponse
+            = read(async |_, asking, request| list::volumes(&asking, &request).await);
+        controller_get_volume(ControllerGetVolumeRequest.volume_id) -> ControllerGetVolumeResponse
+            = read(async |_, asking, request| list::volume(&asking, &request.volume_id).await);
+        controller_get_volume_health(ControllerGetVolumeHealthRequest.volume_id)
+            -> ControllerGetVolumeHealthResponse
+            = read(async |_, asking, request| list::health(&asking, &request.volume_id).await);
+        controller_list_volume_health(ControllerListVolumeHealthRequest)
+            -> ControllerListVolumeHealthResponse
+            = read(async |_, asking, request| list::unhealthy(&asking, &request).await);
+        list_snapshots(ListSnapshotsRequest.snapshot_id) -> ListSnapshotsResponse
+            = read(async |_, asking, request| snapshots::list(&asking, &request).await);
+        get_snapshot(GetSnapshotRequest.snapshot_id) -> GetSnapshotResponse
+            = read(async |_, asking, request| snapshots::get(&asking, &request.snapshot_id).await);
     }
 
     async fn controller_get_capabilities(
@@ -195,93 +166,5 @@ impl Controller for ControllerService {
         };
         let capabilities = CAPABILITIES.into_iter().map(capability).collect();
         Ok(Response::new(ControllerGetCapabilitiesResponse { capabilities }))
-    }
-
-    async fn controller_expand_volume(
-        &self,
-        request: Request<ControllerExpandVolumeRequest>,
-    ) -> Result<Response<ControllerExpandVolumeResponse>, Status> {
-        let about = request.get_ref().volume_id.clone();
-        self.work("ControllerExpandVolume", request, about, async |controller, asking, request| {
-            controller.expand(&asking, &request).await
-        })
-        .await
-    }
-
-    async fn controller_get_volume(
-        &self,
-        request: Request<ControllerGetVolumeRequest>,
-    ) -> Result<Response<ControllerGetVolumeResponse>, Status> {
-        let asking = self.cluster.asked_by(&request);
-        let id = request.into_inner().volume_id;
-        answer("ControllerGetVolume", &id, list::volume(&asking, &id).await)
-    }
-
-    async fn create_snapshot(
-        &self,
-        request: Request<CreateSnapshotRequest>,
-    ) -> Result<Response<CreateSnapshotResponse>, Status> {
-        let about = request.get_ref().name.clone();
-        self.work("CreateSnapshot", request, about, async |controller, asking, request| {
-            controller.snapshot(&asking, &request).await
-        })
-        .await
-    }
-
-    async fn delete_snapshot(
-        &self,
-        request: Request<DeleteSnapshotRequest>,
-    ) -> Result<Response<DeleteSnapshotResponse>, Status> {
-        let about = request.get_ref().snapshot_id.clone();
-        self.work("DeleteSnapshot", request, about, async |controller, asking, request| {
-            controller.remove_snapshot(&asking, &request.snapshot_id).await
-        })
-        .await
-    }
-
-    async fn list_snapshots(
-        &self,
-        request: Request<ListSnapshotsRequest>,
-    ) -> Result<Response<ListSnapshotsResponse>, Status> {
-        let asking = self.cluster.asked_by(&request);
-        let request = request.into_inner();
-        answer("ListSnapshots", &request.snapshot_id, snapshots::list(&asking, &request).await)
-    }
-
-    async fn get_snapshot(
-        &self,
-        request: Request<GetSnapshotRequest>,
-    ) -> Result<Response<GetSnapshotResponse>, Status> {
-        let asking = self.cluster.asked_by(&request);
-        let id = request.into_inner().snapshot_id;
-        answer("GetSnapshot", &id, snapshots::get(&asking, &id).await)
-    }
-
-    async fn controller_modify_volume(
-        &self,
-        request: Request<ControllerModifyVolumeRequest>,
-    ) -> Result<Response<ControllerModifyVolumeResponse>, Status> {
-        let about = request.get_ref().volume_id.clone();
-        self.work("ControllerModifyVolume", request, about, async |controller, asking, request| {
-            controller.modify(&asking, &request).await
-        })
-        .await
-    }
-
-    async fn controller_get_volume_health(
-        &self,
-        request: Request<ControllerGetVolumeHealthRequest>,
-    ) -> Result<Response<ControllerGetVolumeHealthResponse>, Status> {
-        let asking = self.cluster.asked_by(&request);
-        let id = request.into_inner().volume_id;
-        answer("ControllerGetVolumeHealth", &id, list::health(&asking, &id).await)
-    }
-
-    async fn controller_list_volume_health(
-        &self,
-        request: Request<ControllerListVolumeHealthRequest>,
-    ) -> Result<Response<ControllerListVolumeHealthResponse>, Status> {
-        let asking = self.cluster.asked_by(&request);
-        answer("ControllerListVolumeHealth", "", list::unhealthy(&asking, request.get_ref()).await)
     }
 }

@@ -3,20 +3,18 @@
 //! Lookups use the cluster's latest state: external-snapshotter asks by id whether a snapshot is
 //! ready, and treats "not there" as an error. Only ids match, never names.
 
-use ballast_api::v1 as api;
+use ballast_api::{rpc, v1 as api};
 use ballast_attach::cluster::{Asking, ClusterError};
 use ballast_attach::names::is_volume_id;
 use ballast_attach::steps::{self, Step};
 use tonic::Code;
 
+use super::list::{join_pages, page_length};
 use super::{ControllerService, backups};
 use crate::error::{CallError, required};
 use crate::locks::Held;
 use crate::size::to_wire;
-use crate::v1::{
-    CreateSnapshotRequest, CreateSnapshotResponse, DeleteSnapshotResponse, GetSnapshotResponse,
-    ListSnapshotsRequest, ListSnapshotsResponse, Snapshot, list_snapshots_response,
-};
+use crate::v1::*;
 use crate::{names, parameters};
 
 /// The codes with which the cluster says that it has recorded no snapshot.
@@ -54,15 +52,11 @@ impl ControllerService {
             name: name.clone(),
             ..Default::default()
         };
-        let created = asking
-            .ask(async |client| client.create_snapshot(request.clone()).await)
+        let snapshot = asking
+            .call::<rpc::CreateSnapshot>(request)
             .await
-            .map_err(CallError::from);
-        let snapshot = created
-            .and_then(|answer| {
-                Ok(answer.snapshot.ok_or(ClusterError::AnswerIncomplete("snapshot"))?)
-            })
-            .map_err(|error| undecided_unless_refused(name, error))?;
+            .and_then(|answer| answer.snapshot.ok_or(ClusterError::AnswerIncomplete("snapshot")))
+            .map_err(|error| undecided_unless_refused(name, error.into()))?;
         steps::reached(Step::SnapshotCreated);
         Ok(CreateSnapshotResponse { snapshot: Some(to_csi(&snapshot)) })
     }
@@ -71,15 +65,15 @@ impl ControllerService {
     pub(super) async fn remove_snapshot(
         &self,
         asking: &Asking,
-        id: &str,
+        request: &DeleteSnapshotRequest,
     ) -> Result<DeleteSnapshotResponse, CallError> {
-        let id = required("snapshot_id", id)?;
+        let id = required("snapshot_id", &request.snapshot_id)?;
         if backups::is_handle(id) {
             backups::delete(asking, id).await?;
         } else if is_volume_id(id) {
             let _held = self.hold_snapshot(id)?;
             let request = api::DeleteSnapshotRequest { snapshot: id.to_owned(), force: false };
-            asking.ask(async |client| client.delete_snapshot(request.clone()).await).await?;
+            asking.call::<rpc::DeleteSnapshot>(request).await?;
             steps::reached(Step::SnapshotDeleted);
         }
         Ok(DeleteSnapshotResponse {})
@@ -103,7 +97,7 @@ pub(super) async fn find(asking: &Asking, id: &str) -> Result<api::Snapshot, Cal
     }
     let request =
         api::GetSnapshotRequest { snapshot: id.to_owned(), fresh: true, with_space: false };
-    match asking.ask(async |client| client.get_snapshot(request.clone()).await).await {
+    match asking.call::<rpc::GetSnapshot>(request).await {
         Ok(answer) => Ok(answer.snapshot.ok_or(ClusterError::AnswerIncomplete("snapshot"))?),
         Err(error) if error.is(Code::NotFound) => Err(unknown()),
         Err(error) => Err(error.into()),
@@ -134,14 +128,24 @@ pub(super) async fn list(
     asking: &Asking,
     request: &ListSnapshotsRequest,
 ) -> Result<ListSnapshotsResponse, CallError> {
-    let wanted = usize::try_from(request.max_entries)
-        .map_err(|_| CallError::EntriesInvalid(request.max_entries))?;
+    let wanted = page_length(request.max_entries)?;
     let volume = request.source_volume_id.as_str();
     if !volume.is_empty() && !is_volume_id(volume) {
         return Ok(ListSnapshotsResponse::default());
     }
+    let ask = |page_size, page_token| async move {
+        let request = api::ListSnapshotsRequest {
+            volume: volume.to_owned(),
+            page_size,
+            page_token,
+            fresh: true,
+            ..Default::default()
+        };
+        let page = asking.call::<rpc::ListSnapshots>(request).await?;
+        Ok((cut(page.snapshots).collect(), page.next_page_token))
+    };
     let found = match request.snapshot_id.as_str() {
-        "" => pages(asking, volume, wanted, request.starting_token.clone()).await,
+        "" => join_pages(wanted, &request.starting_token, ask).await,
         id if backups::is_handle(id) => {
             backups::find(asking, id).await.map(|snapshot| (vec![snapshot], String::new()))
         }
@@ -156,38 +160,6 @@ pub(super) async fn list(
         .filter(|snapshot| volume.is_empty() || snapshot.source_volume_id == volume);
     let entry = |snapshot| list_snapshots_response::Entry { snapshot: Some(snapshot) };
     Ok(ListSnapshotsResponse { entries: of_volume.map(entry).collect(), next_token })
-}
-
-/// Joins the cluster's pages until they hold `wanted` snapshots (0: all). Returns the next token.
-async fn pages(
-    asking: &Asking,
-    volume: &str,
-    wanted: usize,
-    mut token: String,
-) -> Result<(Vec<Snapshot>, String), CallError> {
-    let mut snapshots = Vec::new();
-    loop {
-        let page = api::ListSnapshotsRequest {
-            volume: volume.to_owned(),
-            page_size: u32::try_from(wanted.saturating_sub(snapshots.len())).unwrap_or(0),
-            page_token: token.clone(),
-            fresh: true,
-            ..Default::default()
-        };
-        let page = match asking.ask(async |client| client.list_snapshots(page.clone()).await).await
-        {
-            Err(error) if error.is(Code::InvalidArgument) => {
-                return Err(CallError::TokenInvalid(token));
-            }
-            page => page?,
-        };
-        snapshots.extend(cut(page.snapshots));
-        let full = wanted != 0 && snapshots.len() >= wanted;
-        if full || page.next_page_token.is_empty() || page.next_page_token == token {
-            return Ok((snapshots, page.next_page_token));
-        }
-        token = page.next_page_token;
-    }
 }
 
 /// The specification forbids listing a snapshot whose contents are not fixed yet.

@@ -1,6 +1,6 @@
 //! The calls that expand, modify, delete or validate an existing volume.
 
-use ballast_api::v1 as api;
+use ballast_api::{rpc, v1 as api};
 use ballast_attach::cluster::{Asking, ClusterError};
 use ballast_attach::steps::{self, Step};
 use ballast_block::attributes::{self, ANY_DISKS};
@@ -41,7 +41,7 @@ impl ControllerService {
         // Resize even to the current size: an earlier call may have ended with that size committed
         // but not yet in force, and the replicas would refuse a host's writes to the new range.
         let request = api::ResizeVolumeRequest { volume: id.to_owned(), size_bytes };
-        asking.ask(async |client| client.resize_volume(request.clone()).await).await?;
+        asking.call::<rpc::ResizeVolume>(request).await?;
         steps::reached(Step::VolumeGrown);
         Ok(ControllerExpandVolumeResponse {
             capacity_bytes: to_wire(size_bytes),
@@ -65,7 +65,7 @@ impl ControllerService {
             replicas,
             disks: disks.map(|class| class.map_or(ANY_DISKS, |class| class.name()).to_owned()),
         };
-        asking.ask(async |client| client.modify_volume(request.clone()).await).await?;
+        asking.call::<rpc::ModifyVolume>(request).await?;
         Ok(ControllerModifyVolumeResponse {})
     }
 
@@ -81,7 +81,7 @@ impl ControllerService {
             found => {
                 found?;
                 let request = api::DeleteVolumeRequest { volume: id.to_owned() };
-                asking.ask(async |client| client.delete_volume(request.clone()).await).await?;
+                asking.call::<rpc::DeleteVolume>(request).await?;
                 steps::reached(Step::VolumeDeleted);
             }
         }
@@ -98,35 +98,30 @@ impl ControllerService {
             return Err(CallError::FieldMissing("volume_capabilities"));
         }
         let (volume, _) = asking.volume(id).await?;
-        let problem = modes::parse_all(&request.volume_capabilities)
-            .and_then(|_| Parameters::parse(&request.parameters))
-            .and_then(
-                |parameters| Ok(parameters.with(Mutable::parse(&request.mutable_parameters)?)),
-            )
-            .map(|parameters| {
-                let asked = [&request.parameters, &request.mutable_parameters]
-                    .iter()
-                    .any(|given| given.contains_key("replicas"));
-                (asked && parameters.replicas != volume.replicas)
-                    .then(|| format!("the volume has {} replicas", volume.replicas))
-                    .or(create::attribute_differs(&volume, &parameters.attributes))
-            });
-        let message = match problem {
-            Ok(None) => {
-                let confirmed = validate_volume_capabilities_response::Confirmed {
-                    volume_context: request.volume_context,
-                    volume_capabilities: request.volume_capabilities,
-                    parameters: request.parameters,
-                    mutable_parameters: request.mutable_parameters,
-                };
-                return Ok(ValidateVolumeCapabilitiesResponse {
-                    confirmed: Some(confirmed),
-                    message: String::new(),
-                });
-            }
-            Ok(Some(problem)) => problem,
-            Err(error) => error.to_string(),
-        };
-        Ok(ValidateVolumeCapabilitiesResponse { confirmed: None, message })
+        let problem = mismatch(&request, &volume).unwrap_or_else(|error| Some(error.to_string()));
+        if let Some(message) = problem {
+            return Ok(ValidateVolumeCapabilitiesResponse { confirmed: None, message });
+        }
+        let confirmed = Some(validate_volume_capabilities_response::Confirmed {
+            volume_context: request.volume_context,
+            volume_capabilities: request.volume_capabilities,
+            parameters: request.parameters,
+            mutable_parameters: request.mutable_parameters,
+        });
+        Ok(ValidateVolumeCapabilitiesResponse { confirmed, message: String::new() })
     }
+}
+
+/// How a volume differs from what a request asks about, in words.
+fn mismatch(
+    request: &ValidateVolumeCapabilitiesRequest,
+    volume: &api::Volume,
+) -> Result<Option<String>, CallError> {
+    modes::parse_all(&request.volume_capabilities)?;
+    let (fixed, mutable) = (&request.parameters, &request.mutable_parameters);
+    let parameters = Parameters::parse(fixed)?.with(Mutable::parse(mutable)?);
+    let is_asked = fixed.contains_key("replicas") || mutable.contains_key("replicas");
+    Ok((is_asked && parameters.replicas != volume.replicas)
+        .then(|| format!("the volume has {} replicas", volume.replicas))
+        .or(create::attribute_differs(volume, &parameters.attributes)))
 }

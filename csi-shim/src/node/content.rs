@@ -8,7 +8,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use ballast_api::v1 as api;
+use ballast_api::{rpc, v1 as api};
 use ballast_attach::cluster::Asking;
 use ballast_attach::host::{HostError, disks, tools};
 use ballast_attach::steps::{self, Step};
@@ -33,13 +33,14 @@ const CHECK_TIME: Duration = Duration::from_mins(15);
 /// [`CallError::WritesNeeded`] when it could be mounted if the device accepted writes.
 pub fn ensure(asking: &Asking, record: &Record, device: &Path) -> Result<String, CallError> {
     if record.is_writable() {
-        let answer = ask(asking, record, api::VolumeContent::Formatting)?;
+        let (_, epoch) = record.attached();
+        let answer = set(asking, record, api::VolumeContent::Formatting, epoch)?;
         if !answer.refused {
             steps::reached(Step::FormattingNoted);
             tracing::info!(volume = record.volume_id, fs = record.fs_type, "formatting");
             make(device, &record.fs_type, answer.ever_written)?;
             steps::reached(Step::Made);
-            let recorded = ask(asking, record, api::VolumeContent::Filesystem)?;
+            let recorded = set(asking, record, api::VolumeContent::Filesystem, epoch)?;
             steps::reached(Step::ContentNoted);
             if recorded.refused {
                 return Err(unusable(record, "its content changed while it was formatted"));
@@ -97,15 +98,7 @@ pub fn ensure_raw(asking: &Asking, record: &Record) -> Result<(), CallError> {
         return Ok(());
     }
     // The cluster refuses this if the volume has a file system, which also prevents formatting.
-    ask(asking, record, api::VolumeContent::Raw).map(drop)
-}
-
-fn ask(
-    asking: &Asking,
-    record: &Record,
-    content: api::VolumeContent,
-) -> Result<api::SetVolumeContentResponse, CallError> {
-    set(asking, record, content, record.attached().1)
+    set(asking, record, api::VolumeContent::Raw, record.attached().1).map(drop)
 }
 
 fn set(
@@ -120,8 +113,7 @@ fn set(
         fs_type: record.fs_type.clone(),
         epoch,
     };
-    Ok(Handle::current()
-        .block_on(asking.ask(async |client| client.set_volume_content(request.clone()).await))?)
+    Ok(Handle::current().block_on(asking.call::<rpc::SetVolumeContent>(request))?)
 }
 
 /// Runs mkfs. A blank volume reads as zeroes and needs no zeroing; one that an interrupted attempt

@@ -4,7 +4,7 @@
 //! The orchestrator keeps a volume staged between pods, so without this check the next pod would
 //! get the same dead mount. The driver mounts it afresh once no pod uses it.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use ballast_attach::cluster::Asking;
@@ -98,13 +98,9 @@ fn is_dead(record: &Record, mounted: &Mount) -> bool {
     if says_so(record, mounted) {
         return true;
     }
-    let root: PathBuf = record.staging.clone();
-    let list = move || {
-        std::fs::read_dir(root)
-            .and_then(|entries| entries.into_iter().try_for_each(|entry| entry.map(drop)))
-    };
-    let listed: Result<std::io::Result<()>, HostError> =
-        within("reading its root", ROOT_READ_TIME, list);
+    let root = record.staging.clone();
+    let list = move || std::fs::read_dir(root)?.try_for_each(|entry| entry.map(drop));
+    let listed = within("reading its root", ROOT_READ_TIME, list);
     let failed = listed.ok().and_then(Result::err).and_then(|error| error.raw_os_error());
     failed == Some(Errno::EIO as i32)
 }

@@ -27,12 +27,8 @@ impl Worker {
         let id = known_id(id)?;
         let _held = self.hold(id)?;
         let missing = || CallError::NotAt { volume: id.to_owned(), path: path.clone() };
-        let record = self.records.read(id)?.ok_or_else(missing)?;
-        let here = record.staging == path
-            || record.published.iter().any(|published| published.target == path);
-        if !here {
-            return Err(missing());
-        }
+        let record = self.records.read(id)?.filter(|record| record.is_at(&path));
+        let record = record.ok_or_else(missing)?;
         let required = wanted.required.unwrap_or(0);
         let volume = Handle::current().block_on(asking.grown(id, required))?;
         if let Some(problem) = wanted.problem_with(volume.size_bytes) {

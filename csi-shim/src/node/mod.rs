@@ -34,7 +34,7 @@ use ballast_attach::server_list::ServerList;
 use ballast_kubernetes::{Kubernetes, ZONE_KEY};
 use tonic::{Request, Response, Status};
 
-use crate::answer::answer;
+use crate::answer::{Call, service};
 use crate::error::{CallError, required};
 use crate::kubernetes::zone;
 use crate::locks::{Held, Locks};
@@ -118,24 +118,17 @@ impl NodeService {
         Ok(NodeService { cluster, worker })
     }
 
-    async fn work<Q, A>(
+    async fn on_thread<Q: Send + 'static, A: Send + 'static>(
         &self,
-        call: &'static str,
         request: Request<Q>,
-        about: String,
-        work: impl FnOnce(&Worker, &Asking, Q) -> Result<A, CallError> + Send + 'static,
-    ) -> Result<Response<A>, Status>
-    where
-        Q: Send + 'static,
-        A: Send + 'static,
-    {
-        let asking = self.cluster.asked_by(&request);
-        let worker = Arc::clone(&self.worker);
-        let request = request.into_inner();
-        let done = tokio::task::spawn_blocking(move || {
-            answer(call, &about, work(&worker, &asking, request))
-        });
-        done.await.unwrap_or_else(|_| Err(CallError::CallBroken(call).into()))
+        call: Call,
+        handler: impl FnOnce(&Worker, &Asking, &Q) -> Result<A, CallError> + Send + 'static,
+    ) -> Result<Response<A>, Status> {
+        let (asking, name) = (self.cluster.asked_by(&request), call.name);
+        let (worker, request) = (Arc::clone(&self.worker), request.into_inner());
+        let work = move || call.answer(handler(&worker, &asking, &request));
+        let done = tokio::task::spawn_blocking(work);
+        done.await.unwrap_or_else(|_| Err(CallError::CallBroken(name).into()))
     }
 }
 
@@ -176,91 +169,24 @@ fn place(field: &'static str, text: &str) -> Result<PathBuf, CallError> {
     }
 }
 
-#[tonic::async_trait]
-impl Node for NodeService {
-    async fn node_stage_volume(
-        &self,
-        request: Request<NodeStageVolumeRequest>,
-    ) -> Result<Response<NodeStageVolumeResponse>, Status> {
-        let about = request.get_ref().volume_id.clone();
-        self.work("NodeStageVolume", request, about, |worker, asking, request| {
-            worker.stage(asking, &request)
-        })
-        .await
-    }
-
-    async fn node_unstage_volume(
-        &self,
-        request: Request<NodeUnstageVolumeRequest>,
-    ) -> Result<Response<NodeUnstageVolumeResponse>, Status> {
-        let about = request.get_ref().volume_id.clone();
-        self.work("NodeUnstageVolume", request, about, |worker, _, request| {
-            worker.unstage(&request)
-        })
-        .await
-    }
-
-    async fn node_publish_volume(
-        &self,
-        request: Request<NodePublishVolumeRequest>,
-    ) -> Result<Response<NodePublishVolumeResponse>, Status> {
-        let about = request.get_ref().volume_id.clone();
-        self.work("NodePublishVolume", request, about, |worker, asking, request| {
-            worker.publish(asking, &request)
-        })
-        .await
-    }
-
-    async fn node_unpublish_volume(
-        &self,
-        request: Request<NodeUnpublishVolumeRequest>,
-    ) -> Result<Response<NodeUnpublishVolumeResponse>, Status> {
-        let about = request.get_ref().volume_id.clone();
-        self.work("NodeUnpublishVolume", request, about, |worker, _, request| {
-            worker.unpublish(&request)
-        })
-        .await
-    }
-
-    async fn node_get_volume_stats(
-        &self,
-        request: Request<NodeGetVolumeStatsRequest>,
-    ) -> Result<Response<NodeGetVolumeStatsResponse>, Status> {
-        let about = request.get_ref().volume_id.clone();
-        self.work("NodeGetVolumeStats", request, about, |worker, _, request| worker.stats(&request))
-            .await
-    }
-
-    async fn node_get_volume_health(
-        &self,
-        request: Request<NodeGetVolumeHealthRequest>,
-    ) -> Result<Response<NodeGetVolumeHealthResponse>, Status> {
-        let about = request.get_ref().volume_id.clone();
-        self.work("NodeGetVolumeHealth", request, about, |worker, _, request| {
-            health::of_volume(worker, &request.volume_id)
-        })
-        .await
-    }
-
-    async fn node_get_storage_health(
-        &self,
-        request: Request<NodeGetStorageHealthRequest>,
-    ) -> Result<Response<NodeGetStorageHealthResponse>, Status> {
-        self.work("NodeGetStorageHealth", request, String::new(), |worker, _, _| {
-            health::of_storage(worker)
-        })
-        .await
-    }
-
-    async fn node_expand_volume(
-        &self,
-        request: Request<NodeExpandVolumeRequest>,
-    ) -> Result<Response<NodeExpandVolumeResponse>, Status> {
-        let about = request.get_ref().volume_id.clone();
-        self.work("NodeExpandVolume", request, about, |worker, asking, request| {
-            worker.expand(asking, &request)
-        })
-        .await
+service! {
+    impl Node for NodeService {
+        node_stage_volume(NodeStageVolumeRequest.volume_id) -> NodeStageVolumeResponse
+            = on_thread(Worker::stage);
+        node_unstage_volume(NodeUnstageVolumeRequest.volume_id) -> NodeUnstageVolumeResponse
+            = on_thread(|worker, _, request| worker.unstage(request));
+        node_publish_volume(NodePublishVolumeRequest.volume_id) -> NodePublishVolumeResponse
+            = on_thread(Worker::publish);
+        node_unpublish_volume(NodeUnpublishVolumeRequest.volume_id) -> NodeUnpublishVolumeResponse
+            = on_thread(|worker, _, request| worker.unpublish(request));
+        node_expand_volume(NodeExpandVolumeRequest.volume_id) -> NodeExpandVolumeResponse
+            = on_thread(Worker::expand);
+        node_get_volume_stats(NodeGetVolumeStatsRequest.volume_id) -> NodeGetVolumeStatsResponse
+            = on_thread(|worker, _, request| worker.stats(request));
+        node_get_volume_health(NodeGetVolumeHealthRequest.volume_id) -> NodeGetVolumeHealthResponse
+            = on_thread(|worker, _, request| health::of_volume(worker, &request.volume_id));
+        node_get_storage_health(NodeGetStorageHealthRequest) -> NodeGetStorageHealthResponse
+            = on_thread(|worker, _, _| health::of_storage(worker));
     }
 
     async fn node_get_capabilities(

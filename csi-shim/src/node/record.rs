@@ -13,9 +13,10 @@ use ballast_attach::host::{HostError, files, mounts};
 use ballast_attach::names::export_name;
 use serde::{Deserialize, Serialize};
 
+use crate::context::PublishContext;
 use crate::modes::Access;
+use crate::names;
 use crate::replay::ReplayCopy;
-use crate::{context, names};
 
 /// The protocol is stored as the record's version, with the same layout for both. Drivers without
 /// NVMe refuse version 2, or they would attach the volume a second time.
@@ -81,38 +82,33 @@ pub struct Published {
     pub read_only: bool,
 }
 
-/// What a new record is made of.
-#[derive(Debug)]
-pub struct Staging<'a> {
-    pub volume_id: &'a str,
-    pub context: &'a context::PublishContext,
-    /// Servers, those of this host's command line first.
-    pub addresses: Vec<Address>,
-    pub access: &'a Access,
-    pub fs_type: String,
-    pub staging: &'a Path,
-}
-
 impl Record {
-    /// The record for a volume that is about to be staged, by the NBD export that its lease offers.
-    pub fn new(staging: Staging<'_>) -> Record {
-        let flags = match staging.access {
+    /// The record for a volume that is about to be staged, by the NBD export that its lease offers
+    /// at `addresses`.
+    pub fn new(
+        volume_id: &str,
+        context: &PublishContext,
+        addresses: &[Address],
+        access: &Access,
+        fs_type: String,
+        staging: PathBuf,
+    ) -> Record {
+        let flags = match access {
             Access::Block => Vec::new(),
             Access::Mount { flags, .. } => flags.clone(),
         };
         Record {
             protocol: Protocol::Nbd,
-            volume_id: staging.volume_id.to_owned(),
-            export: staging.context.export(),
-            epoch: staging.context.epoch,
-            addresses: joined(&staging.addresses),
-            read_only: staging.context.read_only,
-            single_publisher: staging.context.mode
-                == ballast_api::v1::LeaseMode::SingleNodePublisher,
-            block: staging.access.is_block(),
-            fs_type: staging.fs_type,
+            volume_id: volume_id.to_owned(),
+            export: context.export(),
+            epoch: context.epoch,
+            addresses: joined(addresses),
+            read_only: context.read_only,
+            single_publisher: context.mode == ballast_api::v1::LeaseMode::SingleNodePublisher,
+            block: access.is_block(),
+            fs_type,
             flags,
-            staging: staging.staging.to_owned(),
+            staging,
             published: Vec::new(),
             copy: None,
         }
@@ -136,6 +132,11 @@ impl Record {
             Some(copy) => (&copy.volume_id, copy.epoch),
             None => (&self.volume_id, self.epoch),
         }
+    }
+
+    /// Whether the volume is staged or published at `path`, or may be.
+    pub fn is_at(&self, path: &Path) -> bool {
+        self.staging == path || self.published.iter().any(|published| published.target == path)
     }
 
     pub fn is_writable(&self) -> bool {
@@ -250,7 +251,7 @@ mod tests {
     const ID: &str = "7e0ec0a1-47d5-4f0e-9a4b-7b4b1d1f8a55";
 
     fn record() -> Record {
-        let context = context::PublishContext {
+        let context = PublishContext {
             volume: "db-0".to_owned(),
             epoch: 3,
             mode: ballast_api::v1::LeaseMode::SingleNodePublisher,
@@ -259,14 +260,7 @@ mod tests {
         };
         let access =
             Access::Mount { fs_type: "ext4".to_owned(), flags: vec!["noatime".to_owned()] };
-        Record::new(Staging {
-            volume_id: ID,
-            context: &context,
-            addresses: context.addresses.clone(),
-            access: &access,
-            fs_type: "ext4".to_owned(),
-            staging: Path::new("/staging"),
-        })
+        Record::new(ID, &context, &context.addresses, &access, "ext4".into(), "/staging".into())
     }
 
     #[test]

@@ -37,15 +37,7 @@ pub fn explain(asking: &Asking, id: &str, error: CallError) -> CallError {
 
 async fn ask(asking: &Asking, id: &str) -> Option<String> {
     let (volume, replicas) = asking.volume(id).await.ok()?;
-    lack(
-        &volume.name,
-        &replicas,
-        &asking
-            .ask(async |client| client.get_status(api::GetStatusRequest {}).await)
-            .await
-            .ok()?
-            .reasons,
-    )
+    lack(&volume.name, &replicas, &asking.status().await.ok()?.reasons)
 }
 
 /// Joins the status reasons that show that this volume is out of space, and in which pools.

@@ -5,13 +5,14 @@
 
 use std::path::Path;
 
+use ballast_attach::address::Address;
 use ballast_attach::attacher::State;
 use ballast_attach::cluster::{Asking, ClusterError};
 use ballast_attach::host::{HostError, files, mounts, release};
 use ballast_attach::steps::{self, Step};
 use tokio::runtime::Handle;
 
-use super::record::{Record, Staging};
+use super::record::Record;
 use super::{Worker, content, fill, known_id, options, path, space};
 use crate::context::PublishContext;
 use crate::error::{CallError, required};
@@ -33,25 +34,12 @@ impl Worker {
         let context = PublishContext::parse(&request.publish_context)?;
         let fs_type = file_system(&wanted.access, request)?;
         let mut addresses = self.host.addresses.clone();
-        addresses.extend(
-            context
-                .addresses
-                .iter()
-                .filter(|address| !self.host.addresses.contains(address))
-                .cloned(),
-        );
+        let is_new = |address: &&Address| !self.host.addresses.contains(address);
+        addresses.extend(context.addresses.iter().filter(is_new).cloned());
         if addresses.is_empty() {
             return Err(CallError::AddressMissing);
         }
-        let (access, staging) = (&wanted.access, staging.as_path());
-        let offered = Record::new(Staging {
-            volume_id: id,
-            context: &context,
-            addresses,
-            access,
-            fs_type,
-            staging,
-        });
+        let offered = Record::new(id, &context, &addresses, &wanted.access, fs_type, staging);
         let _held = self.hold(id)?;
         let before = self.records.read(id)?;
         let before =
@@ -279,7 +267,7 @@ fn explain(asking: &Asking, record: &Record, error: CallError) -> CallError {
 fn file_system(access: &Access, request: &NodeStageVolumeRequest) -> Result<String, CallError> {
     let Access::Mount { fs_type, .. } = access else { return Ok(String::new()) };
     let of_class = request.volume_context.get(parameters::FS_TYPE).map(String::as_str);
-    let named = [fs_type.as_str(), of_class.unwrap_or_default(), FILE_SYSTEMS[0]];
+    let named = [fs_type.as_str(), of_class.unwrap_or_default()];
     let chosen = named.into_iter().find(|name| !name.is_empty()).unwrap_or(FILE_SYSTEMS[0]);
     Ok(modes::check_fs_type(chosen)?.to_owned())
 }

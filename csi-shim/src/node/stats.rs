@@ -31,10 +31,8 @@ impl Worker {
         let condition = condition(&health::of(self, &record)?);
         let is_there = match record.block {
             // A device that is gone can't be compared with the kubelet's.
-            true => {
-                condition.abnormal || holds(&record, &path) || self.is_device_of(&record, &path)
-            }
-            false => holds(&record, &path) && mounts::at(&path)?.is_some(),
+            true => condition.abnormal || record.is_at(&path) || self.is_device_of(&record, &path),
+            false => record.is_at(&path) && mounts::at(&path)?.is_some(),
         };
         if !is_there {
             return Err(missing());
@@ -67,10 +65,6 @@ impl Worker {
         let mut devices = self.device(record).into_iter().chain(above);
         devices.any(|device| numbers(&device).is_some() && numbers(&device) == numbers(path))
     }
-}
-
-fn holds(record: &Record, path: &Path) -> bool {
-    record.staging == path || record.published.iter().any(|published| published.target == path)
 }
 
 fn bytes_only(total: u64) -> VolumeUsage {

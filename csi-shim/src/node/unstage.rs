@@ -9,7 +9,7 @@ use ballast_attach::names::is_volume_id;
 use ballast_attach::steps::{self, Step};
 
 use super::record::Record;
-use super::{Worker, known_id, path};
+use super::{Worker, path};
 use crate::error::{CallError, required};
 use crate::limits::{SILENCE, UNUSED_TIME};
 use crate::v1::{NodeUnstageVolumeRequest, NodeUnstageVolumeResponse};
@@ -30,7 +30,7 @@ impl Worker {
         if !is_volume_id(id) {
             return Ok(NodeUnstageVolumeResponse {});
         }
-        match self.records.read(known_id(id)?)? {
+        match self.records.read(id)? {
             Some(record) if record.staging == staging => {
                 self.refuse_in_use(&record)?;
                 self.take_down(&record)?;
