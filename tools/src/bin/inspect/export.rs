@@ -3,7 +3,7 @@
 //! Selects the replica and copies its data; `report` lists what is missing. Never writes to the
 //! pool.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -190,7 +190,7 @@ async fn write(
         (range, volume.salvage(&copy.replica, ciphers, snapshot, range).await)
     };
     let mut parts = stream::iter(ranges).map(read).buffered(DEPTH);
-    let mut progress = Progress::new(blocks);
+    let (is_terminal, mut shown) = (io::stderr().is_terminal(), None);
     while let Some((range, parts)) = parts.next().await {
         let mut block = range.start;
         for Salvaged { content, count, problem, .. } in parts {
@@ -208,37 +208,21 @@ async fn write(
             }
             block += u64::from(count);
         }
-        progress.reached(block);
+        if is_terminal {
+            show_progress(block, blocks, &mut shown);
+        }
     }
-    progress.end();
+    if is_terminal {
+        eprintln!();
+    }
     Ok(())
 }
 
-/// Shows progress if standard error is a terminal.
-struct Progress {
-    blocks: u64,
-    shown: Option<u64>,
-}
-
-impl Progress {
-    fn new(blocks: u64) -> Self {
-        Self { blocks, shown: io::stderr().is_terminal().then_some(u64::MAX) }
-    }
-
-    fn reached(&mut self, block: u64) {
-        let percent = block * 100 / self.blocks.max(1);
-        if self.shown.is_some_and(|shown| shown != percent) {
-            self.shown = Some(percent);
-            let mib = |blocks: u64| (blocks * BLOCK_SIZE_U64) >> 20;
-            eprint!("\r{percent:3}%  {} of {} MiB", mib(block), mib(self.blocks));
-            // Progress is cosmetic: ignore errors.
-            let _ = io::stderr().flush();
-        }
-    }
-
-    fn end(&self) {
-        if self.shown.is_some() {
-            eprintln!();
-        }
+/// Shows on standard error how many of `blocks` are done, if the percentage differs from `shown`.
+fn show_progress(done: u64, blocks: u64, shown: &mut Option<u64>) {
+    let percent = done * 100 / blocks.max(1);
+    if shown.replace(percent) != Some(percent) {
+        let mib = |blocks: u64| (blocks * BLOCK_SIZE_U64) >> 20;
+        eprint!("\r{percent:3}%  {} of {} MiB", mib(done), mib(blocks));
     }
 }

@@ -72,13 +72,12 @@ fn look(cli: &Look) -> ExitCode {
         Ok(Err(error)) => return failed(cli, &error),
         Err(error) => return failed(cli, &error),
     };
-    let damaged = survey.places.iter().filter(|place| !place.whole).count();
     match print(&mut io::stdout().lock(), cli, &survey) {
         // A reader such as `head` has seen enough.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => return failed(cli, &error),
         _ => {}
     }
-    if damaged == 0 && survey.pool.findings.is_empty() {
+    if survey.places.iter().all(|place| place.whole) && survey.pool.findings.is_empty() {
         ExitCode::SUCCESS
     } else {
         ExitCode::from(2)
@@ -112,8 +111,7 @@ fn print(out: &mut impl Write, cli: &Look, survey: &Survey) -> io::Result<()> {
             "checkpoint": pool.checkpoint, "records_since": pool.replay.len(),
             "findings": findings, "places": shown.iter().map(place).collect::<Vec<_>>(),
         });
-        writeln!(out, "{all:#}")?;
-        return Ok(());
+        return writeln!(out, "{all:#}");
     }
     writeln!(out, "pool        {}", info.pool)?;
     writeln!(out, "cluster     {}", info.cluster)?;

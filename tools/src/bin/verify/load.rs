@@ -20,24 +20,46 @@ const ATTEMPTS: usize = 8;
 /// One request of this many is a flush.
 const FLUSH_EVERY: u64 = 100;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, clap::Args)]
 pub struct Settings {
-    /// Blocks of the region.
-    pub blocks: usize,
+    /// Size of the region at the volume's start that is used, in MiB.
+    #[arg(long, default_value_t = 64)]
+    span_mib: u64,
     /// Requests in flight.
-    pub depth: usize,
-    /// Longest request, in blocks.
-    pub max_blocks: usize,
-    /// Share of reads, in percent.
-    pub read_percent: u32,
-    /// Share of trims and zeroes, in percent.
-    pub zero_percent: u32,
-    /// Seed for offsets, sizes and contents.
+    #[arg(long, default_value_t = 16)]
+    depth: usize,
+    /// Largest write, in KiB (the smallest is 4).
+    #[arg(long, default_value_t = 64)]
+    max_kib: u32,
+    /// Share of reads, in percent; they are verified too.
+    #[arg(long, default_value_t = 20)]
+    reads: u32,
+    /// Share of trims and writes of zeroes, in percent.
+    #[arg(long, default_value_t = 5)]
+    zeroes: u32,
+    /// Seed of offsets, sizes and contents.
+    #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    pub expect_zeroes: bool,
-    pub allow_no_space: bool,
-    /// How long to wait for an answer.
-    pub patience: Duration,
+    /// The region holds zeroes now; without this, a block counts from its first write on.
+    #[arg(long)]
+    expect_zeroes: bool,
+    /// A write refused for lack of space is not a failure (and must not be there later).
+    #[arg(long)]
+    allow_no_space: bool,
+    /// Seconds without a connection, or without an answer, after which to stop.
+    #[arg(long, default_value_t = 60)]
+    patience: u64,
+}
+
+impl Settings {
+    pub fn patience(&self) -> Duration {
+        Duration::from_secs(self.patience)
+    }
+
+    /// The longest request, in blocks.
+    fn max_blocks(&self) -> usize {
+        (self.max_kib as usize * 1024 / BLOCK).max(1)
+    }
 }
 
 #[derive(Debug)]
@@ -82,12 +104,14 @@ pub struct Load {
 }
 
 impl Load {
-    pub fn new(settings: Settings) -> Load {
+    /// For a volume of `size` bytes.
+    pub fn new(settings: Settings, size: u64) -> Load {
+        let blocks = (size.min(settings.span_mib << 20) / BLOCK as u64) as usize;
         let state = State {
-            journal: Journal::new(settings.blocks, settings.expect_zeroes),
+            journal: Journal::new(blocks, settings.expect_zeroes),
             meter: Meter::new(),
             in_flight: BTreeMap::new(),
-            busy: vec![false; settings.blocks],
+            busy: vec![false; blocks],
             next: 1,
             random: pattern::mix(settings.seed),
             stop: false,
@@ -172,7 +196,7 @@ impl Load {
                 return None;
             }
             if !state.stop
-                && state.in_flight.len() < self.settings.depth
+                && state.in_flight.len() < self.settings.depth.max(1)
                 && let Some(request) = state.choose(&self.settings)
             {
                 return Some(request);
@@ -183,7 +207,7 @@ impl Load {
 
     /// Takes answers until the connection ends.
     fn receive(&self, mut receiver: Receiver) {
-        let mut buffer = vec![0; self.settings.max_blocks * BLOCK];
+        let mut buffer = vec![0; self.settings.max_blocks() * BLOCK];
         loop {
             if let Err(error) = self.receive_one(&mut receiver, &mut buffer) {
                 let finished = self.state().is_finished();
@@ -222,7 +246,7 @@ impl Load {
     /// Whether an answer is overdue, or none is to come.
     fn should_stop(&self) -> bool {
         let state = self.state();
-        let overdue = |request: &Request| request.sent.elapsed() > self.settings.patience;
+        let overdue = |request: &Request| request.sent.elapsed() > self.settings.patience();
         state.is_finished() || state.broken.is_some() || state.in_flight.values().any(overdue)
     }
 }
@@ -240,8 +264,8 @@ impl State {
     /// A request on blocks that nothing in flight touches.
     fn choose(&mut self, settings: &Settings) -> Option<(u64, Request)> {
         for _ in 0..ATTEMPTS {
-            let count = 1 + self.random(settings.max_blocks.min(settings.blocks));
-            let first = self.random(settings.blocks - count + 1);
+            let count = 1 + self.random(settings.max_blocks().min(self.busy.len()));
+            let first = self.random(self.busy.len() - count + 1);
             let blocks = first..first + count;
             if self.busy[blocks.clone()].iter().any(|busy| *busy) {
                 continue;
@@ -264,8 +288,8 @@ impl State {
             return (Command::Flush, Content::Zero);
         }
         match self.random(100) as u32 {
-            dice if dice < settings.read_percent => (Command::Read, Content::Zero),
-            dice if dice >= settings.read_percent + settings.zero_percent => {
+            dice if dice < settings.reads => (Command::Read, Content::Zero),
+            dice if dice >= settings.reads + settings.zeroes => {
                 (Command::Write, Content::Write(number))
             }
             dice if dice.is_multiple_of(2) => (Command::WriteZeroes, Content::Zero),

@@ -20,12 +20,11 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ballast_pattern::BLOCK;
 use clap::Parser;
 use serde_json::json;
 
 use client::{Client, NbdUri};
-use load::{Ended, Load};
+use load::{Ended, Load, Settings};
 
 /// Loads a volume over NBD through failures, and checks that nothing acknowledged was lost.
 #[derive(Parser, Debug)]
@@ -43,33 +42,8 @@ struct Arguments {
     /// Load until standard input is closed, however long that takes.
     #[arg(long)]
     until_stdin_closes: bool,
-    /// Size of the region at the volume's start that is used, in MiB.
-    #[arg(long, default_value_t = 64)]
-    span_mib: u64,
-    /// Requests in flight.
-    #[arg(long, default_value_t = 16)]
-    depth: usize,
-    /// Largest write, in KiB (the smallest is 4).
-    #[arg(long, default_value_t = 64)]
-    max_kib: u32,
-    /// Share of reads, in percent; they are verified too.
-    #[arg(long, default_value_t = 20)]
-    reads: u32,
-    /// Share of trims and writes of zeroes, in percent.
-    #[arg(long, default_value_t = 5)]
-    zeroes: u32,
-    /// Seed of offsets, sizes and contents.
-    #[arg(long, default_value_t = 1)]
-    seed: u64,
-    /// The region holds zeroes now; without this, a block counts from its first write on.
-    #[arg(long)]
-    expect_zeroes: bool,
-    /// A write refused for lack of space is not a failure (and must not be there later).
-    #[arg(long)]
-    allow_no_space: bool,
-    /// Seconds without a connection, or without an answer, after which to stop.
-    #[arg(long, default_value_t = 60)]
-    patience: u64,
+    #[command(flatten)]
+    settings: Settings,
     /// In the end read everything through each address, not just one.
     #[arg(long)]
     verify_all: bool,
@@ -89,10 +63,10 @@ fn main() -> ExitCode {
 
 /// Runs the load, reads back and reports. Returns whether all checks passed.
 fn run(arguments: &Arguments) -> Result<bool, client::ClientError> {
-    let patience = Duration::from_secs(arguments.patience);
+    let patience = arguments.settings.patience();
     let mut next = 0;
     let mut connection = reconnect(&arguments.uris, &mut next, patience)?;
-    let load = Arc::new(Load::new(settings(arguments, connection.size)));
+    let load = Arc::new(Load::new(arguments.settings.clone(), connection.size));
     stop_later(arguments, &load);
     let progress = load.clone();
     std::thread::spawn(move || report::watch(&progress));
@@ -122,7 +96,7 @@ fn settled(
     load: &Load,
     next: &mut usize,
 ) -> Result<Client, client::ClientError> {
-    let patience = Duration::from_secs(arguments.patience);
+    let patience = arguments.settings.patience();
     let start = Instant::now();
     loop {
         let mut connection = reconnect(&arguments.uris, next, patience)?;
@@ -131,20 +105,6 @@ fn settled(
             Err(error) if start.elapsed() > patience => return Err(error),
             Err(error) => report::lost(&connection.uri.to_string(), &error.to_string()),
         }
-    }
-}
-
-fn settings(arguments: &Arguments, size: u64) -> load::Settings {
-    load::Settings {
-        blocks: (size.min(arguments.span_mib << 20) / BLOCK as u64) as usize,
-        depth: arguments.depth.max(1),
-        max_blocks: (arguments.max_kib as usize * 1024 / BLOCK).max(1),
-        read_percent: arguments.reads,
-        zero_percent: arguments.zeroes,
-        seed: arguments.seed,
-        expect_zeroes: arguments.expect_zeroes,
-        allow_no_space: arguments.allow_no_space,
-        patience: Duration::from_secs(arguments.patience),
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const NOTED: Duration = Duration::from_millis(100);
 
 /// A time without completions.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, serde::Serialize)]
 pub struct Stall {
     /// When it began, in milliseconds since 1970.
     pub unix_ms: u64,

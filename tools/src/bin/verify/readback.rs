@@ -67,15 +67,10 @@ impl<'a> Reader<'a> {
     fn try_read(&mut self, blocks: Range<usize>) -> io::Result<Vec<Content>> {
         let cookie = u64::MAX - blocks.start as u64;
         let length = blocks.len() * BLOCK;
-        self.client.send(
-            Command::Read,
-            cookie,
-            (blocks.start * BLOCK) as u64,
-            length as u32,
-            &[],
-        )?;
+        let offset = (blocks.start * BLOCK) as u64;
+        self.client.send(Command::Read, cookie, offset, length as u32, &[])?;
         let start = Instant::now();
-        let patience = self.load.settings.patience;
+        let patience = self.load.settings.patience();
         let should_stop = move || start.elapsed() > patience;
         let (answered, error) = self.receiver.reply(&should_stop)?;
         if answered != cookie || error != 0 {

@@ -49,17 +49,12 @@ pub fn finish(load: &Load) -> bool {
     let (count, kept) = state.journal.violations();
     let (median, longest) = meter.summary();
     let seconds = meter.elapsed().as_secs_f64();
-    let stalls: Vec<Value> = meter
-        .stalls
-        .iter()
-        .map(|stall| json!({ "unix_ms": stall.unix_ms, "ms": stall.ms }))
-        .collect();
     event(
         "report",
         json!({ "ok": count == 0, "violation_count": count, "violations": kept,
                 "writes": meter.writes, "bytes": meter.bytes, "reads": meter.reads,
                 "unanswered": meter.unanswered, "refused": meter.refused,
-                "longest_us": meter.longest_us, "seconds": seconds, "stalls": stalls,
+                "longest_us": meter.longest_us, "seconds": seconds, "stalls": meter.stalls,
                 "median_stall_ms": median, "longest_stall_ms": longest }),
     );
     count == 0
