@@ -12,6 +12,7 @@ pub(super) mod volumes;
 mod work;
 
 use axum::http::StatusCode;
+use ballast_secure::Identity;
 use ballast_tools::time::show_time;
 use maud::{DOCTYPE, Markup, html};
 use tonic::Code;
@@ -123,9 +124,9 @@ fn source(seen: &Seen) -> Markup {
     html! {
         "Cluster " (survey.status.cluster_id) ", as " (node_name(survey.status.answering_node))
         " saw it " (ago(seen, survey.at_ms)) ". You are "
-        @match &*survey.caller {
-            "local" | "not proven" => "an administrator, without a certificate",
-            caller => (caller),
+        @match survey.caller.parse::<Identity>() {
+            Ok(identity) => (identity),
+            Err(_) => "an administrator, without a certificate",
         }
         "."
     }
