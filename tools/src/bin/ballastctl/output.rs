@@ -57,14 +57,17 @@ pub fn print(text: &str) -> Result<ControlFlow<()>, Failure> {
     }
 }
 
-/// A table with one row for each item.
-pub fn list<T, const N: usize>(
-    header: [&str; N],
-    items: impl IntoIterator<Item = T>,
-    row: impl FnMut(T) -> [String; N],
-) -> String {
-    ballast_tools::table::table(header, &Vec::from_iter(items.into_iter().map(row)))
+/// A table with one row for each item. A column is its header and its cell, which may be anything
+/// that can be displayed. A column with an `if` is left out unless the condition holds.
+macro_rules! table {
+    (for $item:pat in $items:expr; $($header:literal $(if $is_shown:expr)? => $cell:expr,)+) => {{
+        let rows = IntoIterator::into_iter($items).map(|$item| [$($cell.to_string()),+]);
+        let hidden: &[Option<&str>] = &[$($((!$is_shown).then_some($header),)?)+];
+        let is_shown = |header: &str| !hidden.contains(&Some(header));
+        ballast_tools::table::some_columns([$($header),+], &Vec::from_iter(rows), is_shown)
+    }};
 }
+pub(crate) use table;
 
 /// A label and its value, in a list of fields.
 pub type Field = (&'static str, String);

@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::lookup::Named;
 use crate::once::request_id;
-use crate::output::{Field, joined, list, object, or_dash};
+use crate::output::{Field, joined, object, or_dash, table};
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "To restore one:\n  \
@@ -122,9 +122,11 @@ impl BackupCommand {
             Self::Repositories => {
                 let answer = client.list_repositories(v1::ListRepositoriesRequest {}).await?;
                 return Ok(cx.show(&answer, || {
-                    list(["NAME", "ID", "WORKERS"], &answer.repositories, |known| {
-                        [known.name.clone(), known.id.clone(), or_dash(joined(&known.workers))]
-                    })
+                    table! { for known in &answer.repositories;
+                        "NAME" => known.name,
+                        "ID" => known.id,
+                        "WORKERS" => or_dash(joined(&known.workers)),
+                    }
                 }));
             }
             Self::Forget { repository } => {
@@ -175,13 +177,8 @@ async fn list_backups(cx: &Context, named: Option<String>) -> Result<String, Fai
     }
     let began: BTreeMap<_, _> =
         all.iter().rev().map(|backup| (backup.series.clone(), backup.time_ms)).collect();
-    all.sort_by_cached_key(|backup| {
-        (
-            backup.repository.clone(),
-            backup.name.clone(),
-            began[&backup.series],
-            backup.series.clone(),
-        )
+    all.sort_by_cached_key(|v1::Backup { repository, name, series, .. }| {
+        (repository.clone(), name.clone(), began[series], series.clone())
     });
     let output = cx.show(&object!(backups: &all), || table(&all));
     job::with_damage(output, (!problems.is_empty()).then(|| problems.join("; ")))
@@ -192,20 +189,20 @@ fn table(backups: &[v1::Backup]) -> String {
     for backup in backups {
         series.entry((&backup.repository, &backup.name)).or_default().insert(&backup.series);
     }
-    list(["BACKUP", "VOLUME", "TIME", "SIZE", "ADDED", "STATE", "SCHEDULE"], backups, |backup| {
-        // The first column must name the backup.
+    let unique_name = |backup: &v1::Backup| {
         let is_ambiguous = series[&(&backup.repository, &backup.name)].len() > 1;
         let name = if is_ambiguous { &backup.series } else { &backup.name };
-        [
-            format!("{}/{name}@{}", backup.repository, backup.number),
-            non_empty(&backup.claim).unwrap_or(&backup.name).clone(),
-            show_time(backup.time_ms),
-            show_size(backup.size_bytes),
-            show_size(backup.added_bytes),
-            if backup.is_final { "final".to_owned() } else { backup.state.clone() },
-            or_dash(non_empty(&backup.schedule)),
-        ]
-    })
+        format!("{}/{name}@{}", backup.repository, backup.number)
+    };
+    table! { for backup in backups;
+        "BACKUP" => unique_name(backup),
+        "VOLUME" => non_empty(&backup.claim).unwrap_or(&backup.name),
+        "TIME" => show_time(backup.time_ms),
+        "SIZE" => show_size(backup.size_bytes),
+        "ADDED" => show_size(backup.added_bytes),
+        "STATE" => if backup.is_final { "final" } else { &backup.state },
+        "SCHEDULE" => or_dash(non_empty(&backup.schedule)),
+    }
 }
 
 /// The time of a volume's newest good backup in any repository.

@@ -16,7 +16,7 @@ use super::trash;
 use crate::amounts::attribute_parser;
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::{joined, list, object, or_dash};
+use crate::output::{joined, object, or_dash, table};
 
 const DAY_SECONDS: u64 = 24 * 3600;
 
@@ -310,26 +310,23 @@ fn security_text(security: &v1::GetSecurityResponse) -> String {
         ("Asked as", security.caller.clone()),
         ("Cluster requires TLS for", or_dash(joined(&security.required))),
     ]);
-    let header = ["NODE", "CERTIFICATE UNTIL", "FILE REQUIRES", "PLAIN CONNECTIONS", "PLAIN HOSTS"];
-    let nodes = list(header, &security.nodes, |node| {
-        let plain = node.plain.iter().map(|(traffic, count)| format!("{count} {traffic}"));
-        let until = if node.answers { "no certificate" } else { "no answer" }.to_owned();
-        [
-            node.node.clone(),
-            node.expires_at_ms.map_or(until, show_time),
-            if node.requires { "TLS" } else { "-" }.to_owned(),
-            or_dash(joined(plain)),
-            or_dash(joined(&node.plain_hosts)),
-        ]
-    });
+    let no_date = |answers| if answers { "no certificate" } else { "no answer" }.to_owned();
+    let plain = |(traffic, count)| format!("{count} {traffic}");
+    let nodes = table! { for node in &security.nodes;
+        "NODE" => node.node,
+        "CERTIFICATE UNTIL" => node.expires_at_ms.map_or(no_date(node.answers), show_time),
+        "FILE REQUIRES" => or_dash(node.requires.then_some("TLS")),
+        "PLAIN CONNECTIONS" => or_dash(joined(node.plain.iter().map(plain))),
+        "PLAIN HOSTS" => or_dash(joined(&node.plain_hosts)),
+    };
     if security.revocations.is_empty() {
         return format!("{head}\n{nodes}");
     }
-    let header = ["REVOKED", "AT", "CERTIFICATES THAT COUNT"];
-    let revocations = list(header, &security.revocations, |revocation| {
-        let since = |ms| format!("issued from {}", show_time(ms));
-        let counts = revocation.readmitted_from_ms.map_or("none".to_owned(), since);
-        [revocation.identity.clone(), show_time(revocation.at_ms), counts]
-    });
+    let since = |ms| format!("issued from {}", show_time(ms));
+    let revocations = table! { for revocation in &security.revocations;
+        "REVOKED" => revocation.identity,
+        "AT" => show_time(revocation.at_ms),
+        "CERTIFICATES THAT COUNT" => revocation.readmitted_from_ms.map_or("none".to_owned(), since),
+    };
     format!("{head}\n{nodes}\n{revocations}")
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::{node, plan, status};
 use crate::context::Context;
 use crate::failure::{Failure, required};
-use crate::output::{list, node_or_dash, object, or_dash, yes_or_no};
+use crate::output::{node_or_dash, object, or_dash, table, yes_or_no};
 
 #[derive(Debug, Subcommand)]
 pub enum ExplainCommand {
@@ -53,11 +53,13 @@ impl ExplainCommand {
                 ("Health", volume.health().name().into()),
                 ("Leader", node_or_dash(volume.leader_node) + &why_leader),
             ]);
-            let places =
-                list(["NODE", "ZONE", "RACK", "IN SYNC", "WHY THERE"], &replicas, |place| {
-                    let [zone, rack, why] = [place.zone, place.rack, place.why].map(or_dash);
-                    [place.node.clone(), zone, rack, yes_or_no(place.in_sync), why]
-                });
+            let places = table! { for place in &replicas;
+                "NODE" => place.node,
+                "ZONE" => or_dash(place.zone),
+                "RACK" => or_dash(place.rack),
+                "IN SYNC" => yes_or_no(place.in_sync),
+                "WHY THERE" => or_dash(place.why),
+            };
             let reasons = status::reason_table(&[&reasons], true);
             format!("{head}\n{places}{reasons}\n{}", plan::text(&plan))
         };

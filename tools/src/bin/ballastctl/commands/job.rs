@@ -12,7 +12,7 @@ use tonic::Code;
 
 use crate::context::Context;
 use crate::failure::{Failure, Finding, required};
-use crate::output::{list, object, or_dash, present};
+use crate::output::{object, or_dash, present, table};
 use crate::wait::{Poll, Wait, wait_until};
 
 /// How long one call waits for the end, and so how often the progress is shown, in milliseconds.
@@ -179,17 +179,14 @@ fn summary(job: &v1::Job) -> String {
 }
 
 fn table(jobs: &[v1::Job]) -> String {
-    let header = ["JOB", "KIND", "NAME", "REPOSITORY", "STATE", "ASKED", "PROGRESS", "PROBLEM"];
-    list(header, jobs, |job| {
-        [
-            job.number.to_string(),
-            job.kind.clone(),
-            job.name.clone(),
-            job.repository.clone(),
-            job.state().name().to_owned(),
-            show_time(job.asked_ms),
-            or_dash((job.size_bytes > 0).then(|| progress(job))),
-            or_dash(non_empty(&job.problem)),
-        ]
-    })
+    table! { for job in jobs;
+        "JOB" => job.number,
+        "KIND" => job.kind,
+        "NAME" => job.name,
+        "REPOSITORY" => job.repository,
+        "STATE" => job.state().name(),
+        "ASKED" => show_time(job.asked_ms),
+        "PROGRESS" => or_dash((job.size_bytes > 0).then(|| progress(job))),
+        "PROBLEM" => or_dash(non_empty(&job.problem)),
+    }
 }

@@ -12,7 +12,7 @@ use tonic::Status;
 
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::{joined, list, object, or_dash};
+use crate::output::{joined, object, or_dash, table};
 use crate::wait::{Poll, Wait, wait_until};
 
 /// How long followers may take to apply a rewrap that their leaders have reported.
@@ -124,27 +124,35 @@ async fn rewrap(cx: &Context, name: &str) -> Result<String, Failure> {
     }))
 }
 
+fn state(key: &v1::Key, known: &v1::ListKeysResponse) -> &'static str {
+    let is_newer =
+        |other: &v1::Key| other.in_use && other.name == key.name && other.version > key.version;
+    match key {
+        v1::Key { in_use: true, saved: true, .. } => "in use",
+        v1::Key { in_use: true, .. } => "in use, no copy confirmed",
+        v1::Key { volumes: 1.., .. } => "still needed",
+        _ if key.name == ballast_secure::NVME_KEY => "for NVMe hosts' secrets",
+        _ if known.unheard_replicas > 0 => "perhaps needed",
+        _ if known.keys.iter().any(is_newer) => "no longer needed",
+        _ => "not in use",
+    }
+}
+
 fn status_text(known: &v1::ListKeysResponse) -> String {
-    let keys = list(["KEY", "FINGERPRINT", "STATE", "MISSING ON", "VOLUMES"], &known.keys, |key| {
-        let is_newer =
-            |other: &v1::Key| other.in_use && other.name == key.name && other.version > key.version;
-        let state = match key {
-            v1::Key { in_use: true, saved: true, .. } => "in use",
-            v1::Key { in_use: true, .. } => "in use, no copy confirmed",
-            v1::Key { volumes: 1.., .. } => "still needed",
-            _ if key.name == ballast_secure::NVME_KEY => "for NVMe hosts' secrets",
-            _ if known.unheard_replicas > 0 => "perhaps needed",
-            _ if known.keys.iter().any(is_newer) => "no longer needed",
-            _ => "not in use",
-        };
+    let volumes = |key: &v1::Key| {
         let more = if key.volumes as usize > key.some_volumes.len() { ", ..." } else { "" };
-        let volumes = match key.volumes {
+        match key.volumes {
             0 => "0".to_owned(),
             count => format!("{count} ({}{more})", key.some_volumes.join(", ")),
-        };
-        let id = format!("{}.{}", key.name, key.version);
-        [id, key.fingerprint_hex(), state.to_owned(), or_dash(joined(&key.missing_on)), volumes]
-    });
+        }
+    };
+    let keys = table! { for key in &known.keys;
+        "KEY" => format!("{}.{}", key.name, key.version),
+        "FINGERPRINT" => key.fingerprint_hex(),
+        "STATE" => state(key, known),
+        "MISSING ON" => or_dash(joined(&key.missing_on)),
+        "VOLUMES" => volumes(key),
+    };
     let unheard = (known.unheard_replicas > 0).then(|| {
         let (count, nodes) = (known.unheard_replicas, known.unheard_nodes.join(", "));
         format!("Replicas on {nodes} ({count}) have not said which key they need: destroy none.")

@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 use super::{cluster, connect};
 use crate::context::{Context, get_volume};
 use crate::failure::{Failure, required};
-use crate::output::{access, list, object, or_dash, present, some_names};
+use crate::output::{access, object, or_dash, present, some_names, table};
 use crate::prompt::Prompt;
 
 const ACQUIRE_EXAMPLES: &str = "\
@@ -90,15 +90,15 @@ pub struct ReleaseLease {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Mode {
     /// One host, one use of it there
-    SingleNodeWriter,
+    SingleNodeWriter = v1::LeaseMode::SingleNodeWriter as isize,
     /// One host, several uses of it there
-    SingleNodeMultiWriter,
+    SingleNodeMultiWriter = v1::LeaseMode::SingleNodeMultiWriter as isize,
     /// One host, and one publish target on it (ReadWriteOncePod)
-    SingleNodePublisher,
+    SingleNodePublisher = v1::LeaseMode::SingleNodePublisher as isize,
     /// Many hosts that read
-    Readers,
+    Readers = v1::LeaseMode::Readers as isize,
     /// Many hosts that write raw blocks and agree among themselves
-    Writers,
+    Writers = v1::LeaseMode::Writers as isize,
 }
 
 impl LeaseCommand {
@@ -117,23 +117,16 @@ impl LeaseCommand {
 
 impl AcquireLease {
     pub async fn run(&self, cx: &Context) -> Result<String, Failure> {
-        let mut request = v1::AcquireLeaseRequest {
+        let request = v1::AcquireLeaseRequest {
             volume: self.volume.clone(),
             host: self.host.clone(),
-            mode: 0,
+            mode: self.mode as i32,
             read_only: self.read_only,
             force: self.force,
             reason: self.reason.clone().unwrap_or_default(),
             seen_lease_revision: None,
             for_own_device: false,
         };
-        request.set_mode(match self.mode {
-            Mode::SingleNodeWriter => v1::LeaseMode::SingleNodeWriter,
-            Mode::SingleNodeMultiWriter => v1::LeaseMode::SingleNodeMultiWriter,
-            Mode::SingleNodePublisher => v1::LeaseMode::SingleNodePublisher,
-            Mode::Readers => v1::LeaseMode::Readers,
-            Mode::Writers => v1::LeaseMode::Writers,
-        });
         let first = get_volume(&cx.client, &self.volume, true).await?;
         let (holders, mut client) = (first.leases.clone(), cx.client.clone());
         if self.force && !self.yes {
@@ -272,15 +265,13 @@ fn check_no_newcomer(holders: &[v1::Lease], now: &v1::Volume, host: &str) -> Res
 }
 
 pub fn table(leases: &[v1::Lease]) -> String {
-    list(["VOLUME", "HOST", "MODE", "ACCESS", "EPOCH", "ACQUIRED", "BY FORCE"], leases, |lease| {
-        [
-            lease.volume.clone(),
-            lease.host.clone(),
-            lease.mode().name().to_owned(),
-            access(lease.read_only),
-            lease.epoch.to_string(),
-            show_time(lease.acquired_at_ms),
-            or_dash(non_empty(&lease.reason)),
-        ]
-    })
+    table! { for lease in leases;
+        "VOLUME" => lease.volume,
+        "HOST" => lease.host,
+        "MODE" => lease.mode().name(),
+        "ACCESS" => access(lease.read_only),
+        "EPOCH" => lease.epoch,
+        "ACQUIRED" => show_time(lease.acquired_at_ms),
+        "BY FORCE" => or_dash(non_empty(&lease.reason)),
+    }
 }

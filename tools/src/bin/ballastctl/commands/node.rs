@@ -14,7 +14,7 @@ use super::{plan, pool};
 use crate::amounts::parse_seconds;
 use crate::context::Context;
 use crate::failure::{Failure, Finding, required};
-use crate::output::{joined, list, object, or_dash, usage};
+use crate::output::{joined, object, or_dash, table, usage};
 use crate::prompt::Prompt;
 use crate::wait::{Poll, Wait, wait_until};
 
@@ -225,26 +225,20 @@ pub fn rack(node: &v1::Node) -> Option<&String> {
 }
 
 fn table(nodes: &[v1::Node]) -> String {
-    let header = [
-        "NODE", "NAME", "LIVENESS", "STATE", "ADDRESS", "POOLS", "REPLICAS", "LEADERS", "USED",
-        "CAPACITY", "VERSION", "ROLE",
-    ];
-    list(header, nodes, |node| {
-        [
-            node.id.to_string(),
-            node.name.clone(),
-            node.liveness().name().to_owned(),
-            node.state_name().to_owned(),
-            node.peer_address.clone(),
-            node.pools.to_string(),
-            node.replicas.to_string(),
-            node.leaders.to_string(),
-            show_size(node.used_bytes),
-            show_size(node.capacity_bytes),
-            or_dash(non_empty(&node.version)),
-            node.role_name().to_owned(),
-        ]
-    })
+    table! { for node in nodes;
+        "NODE" => node.id,
+        "NAME" => node.name,
+        "LIVENESS" => node.liveness().name(),
+        "STATE" => node.state_name(),
+        "ADDRESS" => node.peer_address,
+        "POOLS" => node.pools,
+        "REPLICAS" => node.replicas,
+        "LEADERS" => node.leaders,
+        "USED" => show_size(node.used_bytes),
+        "CAPACITY" => show_size(node.capacity_bytes),
+        "VERSION" => or_dash(non_empty(&node.version)),
+        "ROLE" => node.role_name(),
+    }
 }
 
 fn summary(node: &v1::Node) -> String {

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::{list, node_name, or_dash};
+use crate::output::{node_name, or_dash, table};
 use crate::wait::{Poll, SLOW_POLL, Wait, wait_until};
 
 #[derive(Debug, Subcommand)]
@@ -92,20 +92,18 @@ pub fn text(plan: &v1::GetPlanResponse) -> String {
         let shard = shard.map_or_default(|number| format!(" (shard-{number})"));
         or_dash((node != 0).then(|| node_name(node) + &shard))
     };
-    let moves =
-        list(["VOLUME", "REASON", "FROM", "TO", "SIZE", "PROGRESS"], &plan.moves, |planned| {
-            [
-                match planned.clones {
-                    0 => planned.volume.clone(),
-                    1 => format!("{} (and 1 clone)", planned.volume),
-                    clones => format!("{} (and {clones} clones)", planned.volume),
-                },
-                planned.reason.clone(),
-                place(planned.from_node, planned.from_shard),
-                place(planned.to_node, planned.to_shard),
-                show_size(planned.bytes),
-                planned.progress.clone(),
-            ]
-        });
+    let volume = |planned: &v1::PlannedMove| match planned.clones {
+        0 => planned.volume.clone(),
+        1 => format!("{} (and 1 clone)", planned.volume),
+        clones => format!("{} (and {clones} clones)", planned.volume),
+    };
+    let moves = table! { for planned in &plan.moves;
+        "VOLUME" => volume(planned),
+        "REASON" => planned.reason,
+        "FROM" => place(planned.from_node, planned.from_shard),
+        "TO" => place(planned.to_node, planned.to_shard),
+        "SIZE" => show_size(planned.bytes),
+        "PROGRESS" => planned.progress,
+    };
     format!("{moves}\n{plan}\n{paused}")
 }

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use super::plan;
 use crate::context::{Context, parse_why};
 use crate::failure::Failure;
-use crate::output::{list, node_name, object, or_dash, percent};
+use crate::output::{node_name, object, or_dash, percent, table};
 use crate::prompt::Prompt;
 
 #[derive(Debug, Subcommand)]
@@ -194,26 +194,20 @@ fn replacement_text(answer: &v1::ReplacePoolResponse) -> String {
 }
 
 pub fn table(pools: &[v1::Pool]) -> String {
-    let header = [
-        "POOL", "NODE", "SHARD", "STATE", "USED", "CAPACITY", "USE", "REPLICAS", "COUNTER", "PATH",
-        "CLASS", "DISK",
-    ];
-    list(header, pools, |pool| {
-        [
-            pool.id.clone(),
-            node_name(pool.node),
-            pool.shard.to_string(),
-            pool.state().name().to_owned(),
-            show_size(pool.used_bytes),
-            show_size(pool.capacity_bytes),
-            percent(pool.used_bytes, pool.capacity_bytes),
-            pool.replicas.to_string(),
-            pool.boot_counter.to_string(),
-            or_dash(non_empty(&pool.path)),
-            or_dash(non_empty(&pool.class)),
-            disk_of(pool),
-        ]
-    })
+    table! { for pool in pools;
+        "POOL" => pool.id,
+        "NODE" => node_name(pool.node),
+        "SHARD" => pool.shard,
+        "STATE" => pool.state().name(),
+        "USED" => show_size(pool.used_bytes),
+        "CAPACITY" => show_size(pool.capacity_bytes),
+        "USE" => percent(pool.used_bytes, pool.capacity_bytes),
+        "REPLICAS" => pool.replicas,
+        "COUNTER" => pool.boot_counter,
+        "PATH" => or_dash(non_empty(&pool.path)),
+        "CLASS" => or_dash(non_empty(&pool.class)),
+        "DISK" => disk_of(pool),
+    }
 }
 
 /// Nothing is known of the disk of a pool that does not serve.

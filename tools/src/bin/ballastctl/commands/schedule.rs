@@ -12,7 +12,7 @@ use tonic::Status;
 use super::{backup, job};
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::{list, object, or_dash};
+use crate::output::{object, or_dash, table};
 
 #[derive(Debug, Subcommand)]
 pub enum ScheduleCommand {
@@ -212,26 +212,27 @@ impl Settings {
 }
 
 fn show(cx: &Context, schedules: &[v1::Schedule]) -> String {
-    let row = |schedule: &v1::Schedule| {
-        let makes =
-            schedule.repository.as_ref().map(|repository| format!("backups in {repository}"));
-        let makes = makes.unwrap_or("snapshots".to_owned());
-        [
-            schedule.name.clone(),
-            schedule.cron.clone(),
-            schedule.zone.clone(),
-            makes + if schedule.together { ", together" } else { "" },
-            schedule.keep.clone(),
-            format!("{}{}", schedule.volumes, if schedule.all_volumes { " (all)" } else { "" }),
-            or_dash(schedule.test_seconds.map(show_seconds)),
-            or_dash(schedule.next_ms.map(show_time)),
-        ]
+    let makes = |schedule: &v1::Schedule| match &schedule.repository {
+        Some(repository) => format!("backups in {repository}"),
+        None => "snapshots".to_owned(),
     };
-    let header = ["NAME", "CRON", "ZONE", "MAKES", "KEEPS", "VOLUMES", "TESTS", "NEXT"];
+    let table = table! { for schedule in schedules;
+        "NAME" => schedule.name,
+        "CRON" => schedule.cron,
+        "ZONE" => schedule.zone,
+        "MAKES" => makes(schedule) + if schedule.together { ", together" } else { "" },
+        "KEEPS" => schedule.keep,
+        "VOLUMES" => match schedule.all_volumes {
+            true => format!("{} (all)", schedule.volumes),
+            false => schedule.volumes.to_string(),
+        },
+        "TESTS" => or_dash(schedule.test_seconds.map(show_seconds)),
+        "NEXT" => or_dash(schedule.next_ms.map(show_time)),
+    };
     let problem = |schedule: &v1::Schedule| {
         let what = if schedule.together { "made no whole group" } else { "left a volume out" };
         Some(format!("{} {what}: {}\n", schedule.name, printable(non_empty(&schedule.problem)?)))
     };
     let problems: String = schedules.iter().filter_map(problem).collect();
-    cx.show(&object!(schedules), || list(header, schedules, row) + &problems)
+    cx.show(&object!(schedules), || table + &problems)
 }

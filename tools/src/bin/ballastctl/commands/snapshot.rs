@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::failure::{Failure, required};
 use crate::lookup::{Kind, Named};
 use crate::once::Once;
-use crate::output::{exact_size, existed_note, list, natural_key, object, or_dash, some_names};
+use crate::output::{exact_size, existed_note, natural_key, object, or_dash, some_names, table};
 use crate::prompt::Prompt;
 
 const CREATE_HELP: &str = "\
@@ -277,14 +277,11 @@ impl Diff {
         };
         Ok(cx.show(&object!(size_bytes, data_bytes, hole_bytes, extents), || {
             let rows = extents.as_ref().filter(|all| !all.is_empty()).map_or_default(|all| {
-                list(["OFFSET", "LENGTH", "KIND"], all, |extent| {
-                    let kind = if extent.hole { "hole" } else { "data" };
-                    [
-                        extent.offset_bytes.to_string(),
-                        extent.length_bytes.to_string(),
-                        kind.to_owned(),
-                    ]
-                })
+                table! { for extent in all;
+                    "OFFSET" => extent.offset_bytes,
+                    "LENGTH" => extent.length_bytes,
+                    "KIND" => if extent.hole { "hole" } else { "data" },
+                }
             });
             let [data, holes, size] = [data_bytes, hole_bytes, size_bytes].map(show_size);
             format!("{rows}{data} of data and {holes} of new holes, in {size}\n")
@@ -329,9 +326,11 @@ fn detail(snapshot: &v1::Snapshot) -> String {
     if snapshot.leases.is_empty() {
         return summary(snapshot);
     }
-    let readers = list(["READ BY", "EPOCH", "ACQUIRED"], &snapshot.leases, |lease| {
-        [lease.host.clone(), lease.epoch.to_string(), show_time(lease.acquired_at_ms)]
-    });
+    let readers = table! { for lease in &snapshot.leases;
+        "READ BY" => lease.host,
+        "EPOCH" => lease.epoch,
+        "ACQUIRED" => show_time(lease.acquired_at_ms),
+    };
     format!("{}\n{readers}", summary(snapshot))
 }
 
@@ -339,20 +338,17 @@ fn table(snapshots: &[v1::Snapshot]) -> String {
     let mut snapshots = Vec::from_iter(snapshots);
     // The sort is stable, so each volume's snapshots stay oldest first.
     snapshots.sort_by_cached_key(|snapshot| natural_key(&volume_name(snapshot)));
-    let header = ["NAME", "VOLUME", "SIZE", "HELD", "PHASE", "CLONES", "READERS", "CREATED", "ID"];
-    list(header, snapshots, |snapshot| {
-        [
-            or_dash(non_empty(&snapshot.name)),
-            volume_name(snapshot),
-            show_size(snapshot.size_bytes),
-            or_dash(snapshot.held_bytes.map(show_size)),
-            snapshot.phase_name().to_owned(),
-            snapshot.clones.len().to_string(),
-            snapshot.leases.len().to_string(),
-            show_time(snapshot.created_at_ms),
-            snapshot.id.clone(),
-        ]
-    })
+    table! { for snapshot in snapshots;
+        "NAME" => or_dash(non_empty(&snapshot.name)),
+        "VOLUME" => volume_name(snapshot),
+        "SIZE" => show_size(snapshot.size_bytes),
+        "HELD" => or_dash(snapshot.held_bytes.map(show_size)),
+        "PHASE" => snapshot.phase_name(),
+        "CLONES" => snapshot.clones.len(),
+        "READERS" => snapshot.leases.len(),
+        "CREATED" => show_time(snapshot.created_at_ms),
+        "ID" => snapshot.id,
+    }
 }
 
 pub fn deleted_text(deleted: bool, clones: &[String]) -> String {

@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::failure::{Failure, required};
 use crate::lookup::Kind;
 use crate::once::Once;
-use crate::output::{existed_note, list, object, some_names};
+use crate::output::{existed_note, object, some_names, table};
 
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
@@ -99,23 +99,22 @@ fn detail(group: &v1::SnapshotGroup) -> String {
         ("Snapshots", count(group)),
         ("Created", show_time(group.created_at_ms)),
     ]);
-    let members =
-        list(["SNAPSHOT", "VOLUME", "SIZE", "PHASE", "ID"], &group.snapshots, |snapshot| {
-            let (size, phase) = (show_size(snapshot.size_bytes), snapshot.phase_name().to_owned());
-            [snapshot.name.clone(), volume_name(snapshot), size, phase, snapshot.id.clone()]
-        });
+    let members = table! { for snapshot in &group.snapshots;
+        "SNAPSHOT" => snapshot.name,
+        "VOLUME" => volume_name(snapshot),
+        "SIZE" => show_size(snapshot.size_bytes),
+        "PHASE" => snapshot.phase_name(),
+        "ID" => snapshot.id,
+    };
     format!("{head}\n{members}")
 }
 
 fn table(groups: &[v1::SnapshotGroup]) -> String {
-    list(["NAME", "SNAPSHOTS", "VOLUMES", "CREATED", "ID"], groups, |group| {
-        let volumes = some_names(&Vec::from_iter(group.snapshots.iter().map(volume_name)));
-        [
-            group.name.clone(),
-            count(group),
-            volumes,
-            show_time(group.created_at_ms),
-            group.id.clone(),
-        ]
-    })
+    table! { for group in groups;
+        "NAME" => group.name,
+        "SNAPSHOTS" => count(group),
+        "VOLUMES" => some_names(&Vec::from_iter(group.snapshots.iter().map(volume_name))),
+        "CREATED" => show_time(group.created_at_ms),
+        "ID" => group.id,
+    }
 }

@@ -14,7 +14,7 @@ use crate::amounts::parse_seconds;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::load::{Load, Loads, Rates, Throttled, between, show_bucket};
-use crate::output::{self, Format, list, node_name, or_dash, some_names};
+use crate::output::{self, Format, node_name, or_dash, some_names, table};
 
 /// Clears a terminal, and moves its cursor to the top.
 const CLEAR: &str = "\x1b[2J\x1b[H";
@@ -145,35 +145,19 @@ impl Rows {
     }
 
     fn text(&self) -> String {
-        let row = |Row { load, about }: &Row| {
-            [
-                load.volume.clone(),
-                or_dash(about.claim.as_ref()),
-                node_name(load.node),
-                format!("{:.0}", load.reads.per_second),
-                format!("{:.0}", load.writes.per_second),
-                format!("{:.1}", load.key(Order::Throughput) / f64::from(1 << 20)),
-                show_bucket(load.reads.p99),
-                show_bucket(load.writes.p99),
-                or_dash(about.health),
-                or_dash(about.limits.as_ref()),
-                or_dash(load.held_back()),
-            ]
+        let mut text = table! { for Row { load, about } in &self.volumes;
+            "VOLUME" => load.volume,
+            "CLAIM" => or_dash(about.claim.as_ref()),
+            "NODE" => node_name(load.node),
+            "READ/s" => format!("{:.0}", load.reads.per_second),
+            "WRITE/s" => format!("{:.0}", load.writes.per_second),
+            "MiB/s" => format!("{:.1}", load.key(Order::Throughput) / f64::from(1 << 20)),
+            "P99 READ" => show_bucket(load.reads.p99),
+            "P99 WRITE" => show_bucket(load.writes.p99),
+            "HEALTH" => or_dash(about.health),
+            "LIMITS PER HOST" => or_dash(about.limits.as_ref()),
+            "HELD BACK" => or_dash(load.held_back()),
         };
-        let header = [
-            "VOLUME",
-            "CLAIM",
-            "NODE",
-            "READ/s",
-            "WRITE/s",
-            "MiB/s",
-            "P99 READ",
-            "P99 WRITE",
-            "HEALTH",
-            "LIMITS PER HOST",
-            "HELD BACK",
-        ];
-        let mut text = list(header, &self.volumes, row);
         if self.volumes.is_empty() && self.silent_nodes.is_empty() {
             text += "No volume is attached.\n";
         }

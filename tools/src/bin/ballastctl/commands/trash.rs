@@ -9,7 +9,7 @@ use super::volume::text;
 use crate::context::Context;
 use crate::failure::{Failure, required};
 use crate::lookup;
-use crate::output::{list, or_dash};
+use crate::output::{or_dash, table};
 use crate::prompt::{self, Prompt};
 
 #[derive(Debug, Subcommand)]
@@ -76,21 +76,18 @@ impl TrashCommand {
 }
 
 fn table(trash: &[v1::TrashedVolume]) -> String {
-    let header = ["ID", "NAME", "CLAIM", "SIZE", "USED", "CREATED", "HEALTH", "PURGED IN"];
     let volumes =
         trash.iter().filter_map(|entry| Some((entry.volume.as_ref()?, entry.seconds_left)));
-    list(header, volumes, |(volume, seconds_left)| {
-        [
-            volume.id.clone(),
-            volume.name.clone(),
-            or_dash(volume.claim_name()),
-            show_size(volume.size_bytes),
-            or_dash(volume.used_bytes.map(show_size)),
-            show_time(volume.created_at_ms),
-            text::health(volume).to_owned(),
-            show_left(seconds_left),
-        ]
-    })
+    table! { for (volume, seconds_left) in volumes;
+        "ID" => volume.id,
+        "NAME" => volume.name,
+        "CLAIM" => or_dash(volume.claim_name()),
+        "SIZE" => show_size(volume.size_bytes),
+        "USED" => or_dash(volume.used_bytes.map(show_size)),
+        "CREATED" => show_time(volume.created_at_ms),
+        "HEALTH" => text::health(volume),
+        "PURGED IN" => show_left(seconds_left),
+    }
 }
 
 /// To the second, which tells volumes of one name apart by when they were deleted.

@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::{access, list, object, or_dash};
+use crate::output::{access, object, or_dash, table};
 
 const MAP_HELP: &str = "\
 Needs root. The device stays until `volume unmap`, and goes on at another node when its own is lost.
@@ -168,14 +168,12 @@ fn json(mapping: &Mapping) -> impl Serialize {
 }
 
 fn table(mappings: &[Mapping]) -> String {
-    list(["VOLUME", "DEVICE", "SIZE", "ACCESS", "STATE", "LEASED TO"], mappings, |mapping| {
-        [
-            mapping.record.volume.clone(),
-            or_dash(device(mapping)),
-            or_dash(mapping.size_bytes.map(show_size)),
-            access(mapping.record.read_only),
-            state_name(mapping).to_owned(),
-            mapping.record.lease_host().to_owned(),
-        ]
-    })
+    table! { for mapping in mappings;
+        "VOLUME" => mapping.record.volume,
+        "DEVICE" => or_dash(device(mapping)),
+        "SIZE" => or_dash(mapping.size_bytes.map(show_size)),
+        "ACCESS" => access(mapping.record.read_only),
+        "STATE" => state_name(mapping),
+        "LEASED TO" => mapping.record.lease_host(),
+    }
 }

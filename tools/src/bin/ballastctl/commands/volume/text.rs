@@ -4,67 +4,40 @@ use ballast_api::json::non_empty;
 use ballast_api::v1;
 use ballast_block::attributes::Attribute;
 use ballast_block::show::{show_seconds, show_size};
-use ballast_tools::table::{fields, some_columns};
+use ballast_tools::table::fields;
 use ballast_tools::time::show_time;
 
 use crate::commands::{backup, lease};
 use crate::output::{
-    Field, exact_size, joined, list, natural_key, node_name, node_or_dash, or_dash, present,
-    some_names, yes_or_no,
+    Field, exact_size, joined, natural_key, node_name, node_or_dash, or_dash, present, some_names,
+    table, yes_or_no,
 };
 
-/// `volume list`.
+/// `volume list`. Columns that would say nothing are left out.
 pub fn table(volumes: &[v1::Volume]) -> String {
-    let row = |volume: &v1::Volume| {
-        let source = volume.origin.as_ref();
-        [
-            volume.name.clone(),
-            show_size(volume.size_bytes),
-            volume.replicas.to_string(),
-            activity(volume).unwrap_or("ready").to_owned(),
-            volume.health().name().to_owned(),
-            node_or_dash(volume.leader_node),
-            volume.id.clone(),
-            or_dash(volume.used_bytes.map(show_size)),
-            volume.snapshots.to_string(),
-            or_dash(volume.snapshot_bytes.map(show_size)),
-            or_dash(volume.shared_bytes.map(show_size)),
-            or_dash(
-                source.and_then(|source| non_empty(&source.snapshot).or(non_empty(&source.volume))),
-            ),
-            or_dash(
-                volume
-                    .backups
-                    .as_ref()
-                    .map(|backups| backup::time_or_never(backup::last_ms(backups))),
-            ),
-        ]
-    };
-    let header = [
-        "NAME",
-        "SIZE",
-        "REPLICAS",
-        "PHASE",
-        "HEALTH",
-        "LEADER",
-        "ID",
-        "USED",
-        "SNAPSHOTS",
-        "HELD",
-        "SHARED",
-        "SOURCE",
-        "LAST BACKUP",
-    ];
-    let mut rows = Vec::from_iter(volumes.iter().map(row));
-    rows.sort_by_cached_key(|[name, ..]| natural_key(name));
     let has_history = volumes.iter().any(|volume| has_history(volume) || volume.origin.is_some());
     let has_backups = volumes.iter().any(|volume| volume.backups.is_some());
-    // Columns that would say nothing are left out.
-    some_columns(header, &rows, |name| match name {
-        "SNAPSHOTS" | "HELD" | "SHARED" | "SOURCE" => has_history,
-        "LAST BACKUP" => has_backups,
-        _ => true,
-    })
+    let source = |origin: &v1::VolumeOrigin| {
+        non_empty(&origin.snapshot).or(non_empty(&origin.volume)).cloned()
+    };
+    let last_backup = |backups| backup::time_or_never(backup::last_ms(backups));
+    let mut volumes = Vec::from_iter(volumes);
+    volumes.sort_by_cached_key(|volume| natural_key(&volume.name));
+    table! { for volume in volumes;
+        "NAME" => volume.name,
+        "SIZE" => show_size(volume.size_bytes),
+        "REPLICAS" => volume.replicas,
+        "PHASE" => activity(volume).unwrap_or("ready"),
+        "HEALTH" => volume.health().name(),
+        "LEADER" => node_or_dash(volume.leader_node),
+        "ID" => volume.id,
+        "USED" => or_dash(volume.used_bytes.map(show_size)),
+        "SNAPSHOTS" if has_history => volume.snapshots,
+        "HELD" if has_history => or_dash(volume.snapshot_bytes.map(show_size)),
+        "SHARED" if has_history => or_dash(volume.shared_bytes.map(show_size)),
+        "SOURCE" if has_history => or_dash(volume.origin.as_ref().and_then(source)),
+        "LAST BACKUP" if has_backups => or_dash(volume.backups.as_ref().map(last_backup)),
+    }
 }
 
 /// The volume with its replicas, leases and writers.
@@ -78,32 +51,28 @@ pub fn detail(volume: &v1::Volume, found: &v1::GetVolumeResponse) -> String {
         parts.push(lease::table(&volume.leases));
     }
     if !found.writers.is_empty() {
-        parts.push(list(["WRITTEN THROUGH", "UNDER LEASE", "HOST"], &found.writers, |writer| {
-            let lease = non_empty(&writer.epoch).map_or("none".to_owned(), u64::to_string);
-            [node_name(writer.node), lease, or_dash(volume.host_of(writer))]
-        }));
+        parts.push(table! { for writer in &found.writers;
+            "WRITTEN THROUGH" => node_name(writer.node),
+            "UNDER LEASE" => non_empty(&writer.epoch).map_or("none".to_owned(), u64::to_string),
+            "HOST" => or_dash(volume.host_of(writer)),
+        });
     }
     parts.join("\n")
 }
 
 fn replica_table(replicas: &[v1::Replica]) -> String {
-    let header =
-        ["REPLICA", "NODE", "STATE", "ROLE", "TERM", "LOG", "APPLIED", "LAG", "IN SYNC", "POOL"];
-    list(header, replicas, |replica| {
-        let live = |value: String| or_dash(replica.live.then_some(value));
-        [
-            replica.id.to_string(),
-            node_name(replica.node),
-            replica.state().name().to_owned(),
-            replica.role_name().to_owned(),
-            live(replica.term.to_string()),
-            live(replica.last_log_index.to_string()),
-            live(replica.applied_index.to_string()),
-            live(show_size(replica.lag_bytes)),
-            live(yes_or_no(replica.in_sync)),
-            replica.pool_id.clone(),
-        ]
-    })
+    table! { for replica in replicas;
+        "REPLICA" => replica.id,
+        "NODE" => node_name(replica.node),
+        "STATE" => replica.state().name(),
+        "ROLE" => replica.role_name(),
+        "TERM" => or_dash(replica.live.then_some(replica.term)),
+        "LOG" => or_dash(replica.live.then_some(replica.last_log_index)),
+        "APPLIED" => or_dash(replica.live.then_some(replica.applied_index)),
+        "LAG" => or_dash(replica.live.then_some(show_size(replica.lag_bytes))),
+        "IN SYNC" => or_dash(replica.live.then_some(yes_or_no(replica.in_sync))),
+        "POOL" => replica.pool_id,
+    }
 }
 
 /// The volume's own fields.
