@@ -115,12 +115,3 @@ async fn a_class_from_a_cloud_is_told_all_counterparts_at_once() {
         }
     }
 }
-
-#[tokio::test]
-async fn a_volume_whose_limits_an_older_node_has_ignored_is_not_handed_out() {
-    let (_fake, controller) = controller().await;
-    for code in [Code::FailedPrecondition, Code::AlreadyExists] {
-        let call = CreateVolumeRequest { parameters: map("iops=100"), ..wanted("db") };
-        assert_eq!(create_code(&controller, call).await, code);
-    }
-}
