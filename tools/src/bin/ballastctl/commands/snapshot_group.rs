@@ -1,6 +1,6 @@
 //! Groups of snapshots: `ballastctl snapshot group`, and `snapshot create` with several volumes.
 
-use ballast_api::{Client, v1};
+use ballast_api::{rpc, v1};
 use ballast_block::show::show_size;
 use ballast_tools::table::fields;
 use ballast_tools::time::show_time;
@@ -9,8 +9,9 @@ use clap::Subcommand;
 use super::snapshot::{deleted_text, volume_name};
 use crate::context::Context;
 use crate::failure::{Failure, required};
-use crate::once::{Kind, Once};
-use crate::output::{existed_note, list, object, some_names};
+use crate::lookup::Kind;
+use crate::once::Once;
+use crate::output::{existed_note, object, some_names, table};
 
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
@@ -41,7 +42,8 @@ impl GroupCommand {
     pub async fn run(&self, cx: &Context) -> Result<String, Failure> {
         match self {
             Self::List => {
-                let groups = all_groups(&cx.client).await?;
+                let request = v1::ListSnapshotGroupsRequest::default();
+                let groups = cx.client.all_pages::<rpc::ListSnapshotGroups>(request).await?.groups;
                 Ok(cx.show(&object!(groups), || table(&groups)))
             }
             Self::Show { group } => {
@@ -77,21 +79,6 @@ pub async fn create(
     Ok(cx.show(&object!(group, existed), || detail(&group) + existed_note(existed)))
 }
 
-async fn all_groups(client: &Client) -> Result<Vec<v1::SnapshotGroup>, Failure> {
-    let (mut groups, mut request) = (Vec::new(), v1::ListSnapshotGroupsRequest::default());
-    loop {
-        let page = client.list_snapshot_groups(request.clone()).await?;
-        groups.extend(page.groups);
-        if page.next_page_token.is_empty() {
-            return Ok(groups);
-        }
-        if page.next_page_token == request.page_token {
-            return Err(Failure::MissingField("end of the list"));
-        }
-        request.page_token = page.next_page_token;
-    }
-}
-
 /// How many members can be restored.
 fn count(group: &v1::SnapshotGroup) -> String {
     let ready = group
@@ -112,23 +99,22 @@ fn detail(group: &v1::SnapshotGroup) -> String {
         ("Snapshots", count(group)),
         ("Created", show_time(group.created_at_ms)),
     ]);
-    let members =
-        list(["SNAPSHOT", "VOLUME", "SIZE", "PHASE", "ID"], &group.snapshots, |snapshot| {
-            let (size, phase) = (show_size(snapshot.size_bytes), snapshot.phase_name().to_owned());
-            [snapshot.name.clone(), volume_name(snapshot), size, phase, snapshot.id.clone()]
-        });
+    let members = table! { for snapshot in &group.snapshots;
+        "SNAPSHOT" => snapshot.name,
+        "VOLUME" => volume_name(snapshot),
+        "SIZE" => show_size(snapshot.size_bytes),
+        "PHASE" => snapshot.phase_name(),
+        "ID" => snapshot.id,
+    };
     format!("{head}\n{members}")
 }
 
 fn table(groups: &[v1::SnapshotGroup]) -> String {
-    list(["NAME", "SNAPSHOTS", "VOLUMES", "CREATED", "ID"], groups, |group| {
-        let volumes = some_names(&Vec::from_iter(group.snapshots.iter().map(volume_name)));
-        [
-            group.name.clone(),
-            count(group),
-            volumes,
-            show_time(group.created_at_ms),
-            group.id.clone(),
-        ]
-    })
+    table! { for group in groups;
+        "NAME" => group.name,
+        "SNAPSHOTS" => count(group),
+        "VOLUMES" => some_names(&Vec::from_iter(group.snapshots.iter().map(volume_name))),
+        "CREATED" => show_time(group.created_at_ms),
+        "ID" => group.id,
+    }
 }
