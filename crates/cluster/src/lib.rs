@@ -17,8 +17,8 @@
 //! | `planner` | which commands to propose next, by the state and the nodes' reports |
 //! | `health` | what is in sync and safe to stop, by the same |
 //! | `machine` | [`Command`] and [`ClusterState::apply`] |
-//! | `commands` | for each feature: its commands, their effect, its errors |
-//! | `model` | records, queries and the state |
+//! | `commands` | for each feature: its commands and their effect |
+//! | `model` | records, queries, shared errors and checks, and the state |
 //! | `error`, `stored` | [`Error`], and the stored form of all types |
 
 // The code of `#[derive(Coded)]` names this crate.

@@ -1,4 +1,5 @@
-//! For each feature: its commands, their effect on the state, and its errors.
+//! For each feature: its commands, their effect on the state, and the errors that only it gives.
+//! `creation`, `removal` and `placement` have the effects that several features share.
 //!
 //! A feature's module is also its public face, and re-exports the feature's records. An error of a
 //! command is a decision of the state machine: it is the same on every replica, and changes
@@ -6,12 +7,14 @@
 
 pub mod backups;
 pub(crate) mod cluster;
+mod creation;
 pub mod keys;
 pub mod leases;
 pub mod nodes;
 pub mod notices;
 pub(crate) mod placement;
 pub mod pools;
+mod removal;
 pub mod replay;
 pub mod replicas;
 pub mod requests;

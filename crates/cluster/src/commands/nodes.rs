@@ -8,14 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::limits::PEER_ADDRESS_BYTES_MAX;
 use ballast_block::{Feature, Level, NodeId, ReplicaId, ShardId};
-use ballast_derive::Coded;
 
 use super::placement::check_disk;
 use super::{Apply, Effect, Reply};
 use crate::error::Error;
-use crate::limits::{
-    CLUSTER_NODES_MAX, LABEL_BYTES_MAX, NODE_ID_PERIOD, NODE_LABELS_MAX, NODE_NAME_BYTES_MAX,
-};
+use crate::limits::{CLUSTER_NODES_MAX, LABEL_BYTES_MAX, NODE_ID_PERIOD, NODE_LABELS_MAX};
 pub use crate::model::nodes::*;
 use crate::model::{ClusterState, Pool, PoolState, Replica, Volume, handle, is_node_name};
 use crate::stored::Stored;
@@ -223,13 +220,6 @@ fn node_mut(state: &mut ClusterState, node: NodeId) -> Result<&mut Node, Error> 
     state.nodes.get_mut(&node).ok_or(NodeError::UnknownNode { node }.into())
 }
 
-pub(crate) fn check_stays(state: &ClusterState, node: NodeId) -> Result<(), Error> {
-    match is_leaving(state, node) {
-        true => Err(NodeError::NodeLeaving { name: state.nodes[&node].name.clone() }.into()),
-        false => Ok(()),
-    }
-}
-
 fn join(
     state: &mut ClusterState,
     name: String,
@@ -371,87 +361,6 @@ fn remove(state: &mut ClusterState, node: NodeId) -> Effect {
     state.nodes.remove(&node);
     state.removed.insert(node);
     Effect::done(true)
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NodeProblem {
-    #[error("its id is 0; number nodes from 1")]
-    IdZero,
-    #[error("its name is not a DNS name of 1 to {NODE_NAME_BYTES_MAX} of a-z, 0-9, '-' and '.'")]
-    Name,
-    #[error("its peer address is not host:port of at most {PEER_ADDRESS_BYTES_MAX} bytes")]
-    PeerAddress,
-    /// Its labels are too many, too long, or have an empty key.
-    #[error(
-        "its labels are not at most {NODE_LABELS_MAX}, each with a key that is not empty and at \
-         most {LABEL_BYTES_MAX} bytes in key and in value"
-    )]
-    Labels,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
-#[code(FailedPrecondition)]
-pub enum NodeError {
-    #[code(InvalidArgument)]
-    #[error("{node} can't be registered: {problem}")]
-    NodeInvalid { node: NodeId, problem: NodeProblem },
-    #[code(AlreadyExists)]
-    #[error(
-        "node {} is {name:?}, not {asked:?}: a node keeps its name, so change it back; another \
-         machine needs an id of its own",
-        node.0
-    )]
-    NodeDiffers { node: NodeId, name: String, asked: String },
-    #[code(AlreadyExists)]
-    #[error("node name {name:?} belongs to node {}: give node {} another name", owner.0, node.0)]
-    NodeNameTaken { node: NodeId, name: String, owner: NodeId },
-    #[code(ResourceExhausted)]
-    #[error("{node} can't be registered: the cluster has {limit} nodes, which is its limit")]
-    TooManyNodes { node: NodeId, limit: usize },
-    #[code(NotFound)]
-    #[error("{node} is not registered: register it first")]
-    UnknownNode { node: NodeId },
-    #[error(
-        "the cluster has a node {name} with a pool, which this machine lacks. If it is that node, \
-         attach or mount its disk, or if that is gone for good run `ballastctl pool replace --node \
-         {name}`. If it is another machine, give it its own --name"
-    )]
-    NodeHasPool { name: String },
-    #[error("{name} has pools of node {owner}: start it with --name {owner}, or take them out")]
-    PoolsOfOtherNode { name: String, owner: String },
-    #[error(
-        "node {} was removed from the cluster, and its pools never serve again: stop it. With \
-         empty disks and a file with `join`, the machine can be a new node (docs/guide/nodes.md)",
-        node.0
-    )]
-    NodeRemoved { node: NodeId },
-    #[error("node {name} has no other pool that could serve without its first one")]
-    NoFurtherPool { name: String },
-    #[error("node {name} is being removed: `ballastctl status` says what that waits for")]
-    NodeLeaving { name: String },
-    #[error("node {name} can't be removed: no other node with a pool would stay; add one first")]
-    LastNode { name: String },
-    #[error(
-        "node {name} can't be removed while it has replicas ({count}), such as that of volume \
-         {volume}: run `ballastctl node drain {name} --wait`. If it is gone for good, add --dead"
-    )]
-    NodeHasReplicas { name: String, count: usize, volume: String },
-    #[error(
-        "node {name} can't be removed: no other node could take its replica of volume {volume}. Add \
-         a node first, or uncordon one, with a disk of the volume's class that is not retired; \
-         for a new machine of the same name, use `ballastctl pool replace` instead"
-    )]
-    NoSuccessorNode { name: String, volume: String },
-    #[error(
-        "node {name} can't be removed: the new volume {volume} never becomes ready without it. \
-         Run `ballastctl volume delete {volume}` first, and create it again; for a clone, see \
-         `creation-waits` in docs/guide/trouble.md before that"
-    )]
-    CreationNeedsNode { name: String, volume: String },
-    #[error("the cluster has given the id {} to a machine that joins: list this one under another", node.0)]
-    NodeIdTaken { node: NodeId },
-    #[error("a node has the highest possible id, so none can be given out: list new nodes instead")]
-    NoNodeIdLeft,
 }
 
 #[cfg(test)]

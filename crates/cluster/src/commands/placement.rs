@@ -7,13 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use ballast_block::{DiskClass, Feature, NodeId, PoolId, ShardId};
 use ballast_derive::Coded;
 
-use super::replicas::Obstacle;
-use super::volumes::CreateVolume;
+use super::creation::CreateVolume;
 use crate::error::Error;
 use crate::limits::{MOVE_POOL_PERCENT_MAX, POOL_PARTNERS_MAX};
 use crate::model::{
-    ClusterState, Condition, Duty, Pool, PoolState, Volume, domains, in_maintenance, offers_base,
-    replica_room,
+    ClusterState, Condition, Duty, Obstacle, Pool, PoolState, Volume, class_in_words, domains,
+    in_maintenance, offers_base, replica_room,
 };
 
 /// A pool's sort key; the lowest is best.
@@ -373,10 +372,6 @@ pub enum PlacementError {
         class_in_words(*class)
     )]
     TooFewSuitableDisks { volume: String, class: Option<DiskClass>, wanted: u32, found: u32 },
-}
-
-pub(crate) fn class_in_words(class: Option<DiskClass>) -> String {
-    class.map_or_else(|| "disks of any class".to_owned(), |class| format!("{class} disks"))
 }
 
 #[cfg(test)]

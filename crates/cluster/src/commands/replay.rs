@@ -6,9 +6,8 @@
 use ballast_block::names::replay_copy;
 use ballast_block::{Feature, VolumeId};
 
-use super::leases::LeaseError;
 use crate::error::Error;
-use crate::model::{ClusterState, Lease, Source, Volume};
+use crate::model::{ClusterState, Lease, LeaseError, Source, Volume};
 
 /// The name of a host's replay copy of a volume.
 pub fn copy_name(source: VolumeId, host: &str) -> String {

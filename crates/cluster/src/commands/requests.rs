@@ -6,9 +6,8 @@
 
 use ballast_block::Feature;
 
-use super::snapshots::SnapshotError;
 use crate::error::Error;
-use crate::model::{ClusterState, Id};
+use crate::model::{ClusterState, Id, SnapshotError};
 
 /// The id to propose: none while a node may be too old to store it.
 pub fn storable(state: &ClusterState, request: Option<Id>) -> Option<Id> {

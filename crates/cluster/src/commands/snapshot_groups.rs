@@ -9,14 +9,14 @@ use ballast_block::{Feature, Level, NodeId};
 use ballast_derive::Coded;
 use prost::Message;
 
-use super::backups::schedules::derive;
-use super::backups::{Seen, jobs, together};
-use super::snapshots::check_snapshot_name;
+use super::backups::{jobs, together};
 use super::{Apply, Effect};
 use crate::error::Error;
 use crate::limits::GROUP_VOLUMES_MAX;
 pub use crate::model::snapshot_groups::*;
-use crate::model::{ClusterState, Id, Listing, Snapshot, SnapshotPhase, Volume, is_name};
+use crate::model::{
+    ClusterState, Id, Listing, Seen, Snapshot, SnapshotPhase, Volume, check_snapshot_name, is_name,
+};
 use crate::stored::{Stored, stored_as};
 
 #[derive(Clone, Debug, PartialEq, Eq, Stored)]
@@ -144,7 +144,7 @@ pub fn draft(state: &ClusterState, begin: &Begin) -> Result<Vec<Snapshot>, Error
     let absent = Vec::from_iter(begin.absent.iter().copied().map(NodeId));
     let mut members: Vec<Snapshot> = Vec::new();
     for volume in begin.volumes.iter().map(|id| id.volume()) {
-        let random = derive(begin.id, &volume.to_string()).snapshot();
+        let random = begin.id.derive(&volume.to_string()).snapshot();
         let hidden = state.draft_snapshot(volume, random, begin.at_ms)?;
         if members.iter().any(|member| member.volume == volume) {
             let name = state.volumes[&volume].name.clone();
@@ -255,15 +255,6 @@ fn delete(state: &mut ClusterState, Delete { id, force }: Delete) -> Result<bool
     }
     *state = after;
     Ok(true)
-}
-
-/// Removes a listed group if the member that was just deleted was its last.
-pub(crate) fn note_deleted(state: &mut ClusterState, id: Id) {
-    let group = state.snapshot_groups.listed_with(id).expect("a listed member's group is listed");
-    if group.snapshots(state).next().is_none() {
-        let name = state.snapshot_groups.names.remove(&id).expect("it was found");
-        state.snapshot_groups.listed.remove(&name);
-    }
 }
 
 /// Makes the members of pending groups snapshots of their own. The log that a recovery has lost may

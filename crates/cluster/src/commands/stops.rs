@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 use ballast_block::{Feature, Level, NodeId, PoolId, VolumeId};
 use ballast_derive::Coded;
 
-use super::nodes::NodeError;
-use super::volumes::VolumeError;
 use super::{Apply, Effect};
 use crate::error::Error;
-use crate::model::{ClusterState, Maintenance, Node, PoolState, Volume, domains};
+use crate::model::{
+    ClusterState, Maintenance, Node, NodeError, PoolState, Volume, VolumeError, domains,
+};
 use crate::stored::Stored;
 
 #[derive(Clone, Debug, PartialEq, Eq, Stored)]

@@ -9,10 +9,9 @@ use ballast_block::{Feature, Level, VolumeId};
 use ballast_derive::Coded;
 
 use super::backups::standby::{self, switching};
-use super::volumes::check_volume_name;
 use super::{Apply, Effect};
 use crate::error::Error;
-use crate::model::{ClusterState, Trashed, Volume, VolumePhase};
+use crate::model::{ClusterState, Trashed, Volume, VolumePhase, check_volume_name};
 use crate::stored::Stored;
 
 /// A command about the trash. One that names a [`Trashed::deleted_at`] is for that deletion only.

@@ -1,13 +1,23 @@
 //! What the state knows of backups. Stored as declared: see `crate::stored`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use ballast_block::{ClusterId, SnapshotId, VolumeId};
+use ballast_block::limits::NAME_BYTES_MAX;
+use ballast_block::show::show_size;
+use ballast_block::{ClusterId, NodeId, PoolId, SnapshotId, VolumeId};
+use ballast_derive::Coded;
 use prost::{Enumeration, Message, Oneof};
+use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
-use super::SnapshotContent;
+use super::{SnapshotContent, Volume, VolumePhase, is_name};
+use crate::error::Error;
+use crate::limits::{
+    JOB_POOL_PERCENT_MAX, JOB_TEXT_BYTES_MAX, KEEP_MAX, REPOSITORIES_MAX, SCHEDULE_NAME_BYTES_MAX,
+    SCHEDULED_SNAPSHOTS_MAX, SCHEDULES_MAX, SERIES_JOBS_MAX, SNAPSHOT_POOL_PERCENT_MAX,
+    VOLUME_SCHEDULES_MAX,
+};
 use crate::shared::{Shared, SharedMap};
 use crate::stored::{StateProblem, Stored, stored_as};
 
@@ -43,6 +53,12 @@ impl Id {
 
     pub fn cluster(self) -> ClusterId {
         ClusterId(self.uuid())
+    }
+
+    /// Another random id from this one, the same on every replica.
+    pub(crate) fn derive(self, purpose: &str) -> Self {
+        let sum = Sha256::new().chain_update(self.uuid()).chain_update(purpose).finalize();
+        VolumeId::from_random(*sum.first_chunk().expect("it has 32 bytes")).0.into()
     }
 }
 
@@ -382,6 +398,15 @@ pub struct Schedule {
     pub together: Option<Together>,
 }
 
+/// A schedule as the sender saw it. A command that comes late does nothing.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Seen {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+}
+
 /// How many to keep: the last ones, and the newest of each of the last periods that have one.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Keep {
@@ -556,6 +581,19 @@ impl Backups {
         let jobs = jobs.chain(self.orphans.values().map(Message::encoded_len));
         let all = names.chain(jobs).chain(self.schedules.values().map(Message::encoded_len));
         3 * FRAME_BYTES + all.map(|bytes| bytes + FRAME_BYTES).sum::<usize>()
+    }
+
+    pub fn repository(&self, name: &str) -> Result<Id, Error> {
+        self.repositories.get(name).copied().ok_or_else(|| {
+            let known = self.repositories.keys().cloned().collect();
+            BackupError::UnknownRepository { name: shortened(name), known }.into()
+        })
+    }
+
+    /// The open job that updates or promotes a standby. It has at most one.
+    pub fn standby_job(&self, volume: VolumeId) -> Option<&Job> {
+        let is_its = |job: &&Job| matches!(job.what(), Work::Follow(_) | Work::Promote(_));
+        self.open().filter(is_its).find(|job| job.volume == Some(volume.0.into()))
     }
 }
 
@@ -736,6 +774,18 @@ impl Schedule {
     pub fn owes_group(&self) -> bool {
         self.together.as_ref().is_some_and(|together| together.is_owed)
     }
+
+    /// Whether its runs include that volume.
+    pub fn is_for(&self, volume: &Volume) -> bool {
+        let is_usable = volume.is_live() && volume.phase_for_users() == VolumePhase::Ready;
+        let is_usable = is_usable && volume.standby().is_none();
+        is_usable && (self.is_for_all || volume.profile.schedules.contains(&self.name))
+    }
+
+    /// How a command names it.
+    pub fn seen(&self) -> Seen {
+        Seen { name: self.name.clone(), revision: self.revision }
+    }
 }
 
 /// A volume that no host may have, because another may be adding to its series.
@@ -812,6 +862,171 @@ pub struct FollowWork {
 /// Makes the volume its series' owner, if no other may still add to that.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct PromoteWork {}
+
+pub fn check_schedule_name(name: &str) -> Result<(), Error> {
+    match is_name(name) && name.len() <= SCHEDULE_NAME_BYTES_MAX {
+        true => Ok(()),
+        false => Err(BackupError::ScheduleNameInvalid(shortened(name)).into()),
+    }
+}
+
+/// Checks the schedules that a volume is to have. They need not exist yet.
+pub fn check_schedule_names(volume: &str, names: &BTreeSet<String>) -> Result<(), Error> {
+    if names.len() > VOLUME_SCHEDULES_MAX {
+        return Err(BackupError::TooManySchedulesOfVolume(volume.to_owned()).into());
+    }
+    names.iter().try_for_each(|name| check_schedule_name(name))
+}
+
+/// Leaves out the middle of a long text: its start names the thing, and its end the remedy.
+pub(crate) fn shortened(text: &str) -> String {
+    if text.len() <= JOB_TEXT_BYTES_MAX {
+        return text.to_owned();
+    }
+    let half = JOB_TEXT_BYTES_MAX / 2 - 2;
+    let start = (0..=half).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0);
+    let end = (text.len() - half..).find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+    format!("{}...{}", &text[..start], &text[end..])
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
+#[code(FailedPrecondition)]
+pub enum BackupError {
+    #[code(InvalidArgument)]
+    #[error(
+        "repository name {0:?} is not valid: use 1 to {NAME_BYTES_MAX} of a-z, 0-9 and '-', with a \
+         letter or digit at both ends"
+    )]
+    RepositoryNameInvalid(String),
+    #[code(NotFound)]
+    #[error(
+        "the cluster knows no repository {name:?}{}: backups are named as in REPOSITORY/db@latest, \
+         and a worker tells the cluster of its repositories (`ballast-backup run`)",
+        if known.is_empty() { String::new() } else { format!(", only {}", known.join(", ")) }
+    )]
+    UnknownRepository { name: String, known: Vec<String> },
+    #[code(AlreadyExists)]
+    #[error(
+        "this worker's {name:?} does not fit the cluster's {known:?}, which has the id {id}: give a \
+         repository one name in all workers' files. If it was made anew or renamed, run `ballastctl \
+         backup forget {known}`"
+    )]
+    RepositoryDiffers { name: String, known: String, id: Uuid },
+    #[code(ResourceExhausted)]
+    #[error("the cluster knows {REPOSITORIES_MAX} repositories: `ballastctl backup forget` one")]
+    TooManyRepositories,
+    #[code(ResourceExhausted)]
+    #[error(
+        "{SERIES_JOBS_MAX} jobs for the backups of {name:?} are open: see what they wait for in \
+         `ballastctl job list`"
+    )]
+    TooManyJobs { name: String },
+    #[code(ResourceExhausted)]
+    #[error(
+        "pool {pool} of node {} is {JOB_POOL_PERCENT_MAX}% full, and the snapshot for a backup of \
+         volume {volume:?} could fill it: free space, or back up a snapshot that exists",
+        node.0
+    )]
+    PoolTooFullForBackup { volume: String, pool: PoolId, node: NodeId },
+    #[code(ResourceExhausted)]
+    #[error("its {} would take the emptiest pool over {SNAPSHOT_POOL_PERCENT_MAX}%", show_size(*bytes))]
+    NoRoomForRestoreTest { bytes: u64 },
+    #[error("job {job} restores from these backups: wait for it, or `ballastctl job cancel {job}`")]
+    BeingRestored { job: u64 },
+    #[error("job {job} deletes that backup: `ballastctl job cancel {job}` may still keep it")]
+    BackupBeingDeleted { job: u64 },
+    #[error(
+        "volume {volume:?} is still being restored: `ballastctl job wait {job}` waits for that"
+    )]
+    VolumeRestoring { volume: String, job: u64 },
+    #[error("the restore has ended without a volume, as job {job}: {problem}")]
+    RestoreEnded { job: u64, problem: String },
+    #[error(
+        "job {job} may have ended before the recovery, and hosts may have used its volume since: it \
+         ends by itself once that volume has a leader, or no replica"
+    )]
+    JobInDoubt { job: u64 },
+    #[code(AlreadyExists)]
+    #[error("the name {0:?} is that of a backup of another volume, or in another repository")]
+    BackupNameTaken(String),
+    #[error(
+        "volume {volume:?} is {}: `ballastctl volume promote {volume}` gives it to hosts, and \
+         `ballastctl volume create NEW --from-volume {volume}` makes a copy to use meanwhile",
+        if *is_demoted { "demoted" } else { "a standby" }
+    )]
+    VolumeIsStandby { volume: String, is_demoted: bool },
+    #[error(
+        "volume {volume:?} is leased to {host}: stop what uses it, or `ballastctl volume detach \
+         {volume} --host {host}`"
+    )]
+    LeasedToHost { volume: String, host: String },
+    #[code(Aborted)]
+    #[error("volume {0:?} has changed since the request was made: ask again")]
+    StandbyMovedOn(String),
+    #[error(
+        "the standby {0:?} does not have a whole backup yet: see its job in `ballastctl job list`"
+    )]
+    StandbyHasNoBackup(String),
+    #[error(
+        "the cluster was recovered, and may have forgotten that the standby {0:?} was promoted: if \
+         it was, promote it with --force. If not, run `ballastctl volume follow` for it again"
+    )]
+    StandbyInDoubt(String),
+    #[error(
+        "snapshot {name:?} is what the standby {volume:?} would be promoted to: it can be deleted \
+         once that has a newer one"
+    )]
+    SnapshotOfStandby { name: String, volume: String },
+    #[error(
+        "volume {0:?} is a standby of backups there, or demoted: promote it first, or delete it \
+         and purge it from the trash"
+    )]
+    RepositoryFollowed(String),
+    #[code(NotFound)]
+    #[error("there is no job {0}, or it ended long ago: see `ballastctl job list`")]
+    UnknownJob(u64),
+    #[code(InvalidArgument)]
+    #[error(
+        "schedule name {0:?} is not valid: use 1 to {SCHEDULE_NAME_BYTES_MAX} of a-z, 0-9 and '-', \
+         with a letter or digit at both ends"
+    )]
+    ScheduleNameInvalid(String),
+    #[code(NotFound)]
+    #[error("there is no schedule {0:?}: see `ballastctl schedule list`")]
+    UnknownSchedule(String),
+    #[code(Aborted)]
+    #[error("schedule {0:?} has run or changed since the request was made: ask again")]
+    ScheduleMovedOn(String),
+    #[code(ResourceExhausted)]
+    #[error("the cluster has {SCHEDULES_MAX} schedules: delete one, or give one more volumes")]
+    TooManySchedules,
+    #[code(ResourceExhausted)]
+    #[error("volume {0:?} can't have more than {VOLUME_SCHEDULES_MAX} schedules")]
+    TooManySchedulesOfVolume(String),
+    #[code(InvalidArgument)]
+    #[error(
+        "{cron:?} is no time for a schedule ({problem}): give minute, hour, day, month and weekday, \
+         as in '0 2 * * *', or a word such as @daily"
+    )]
+    CronInvalid { cron: String, problem: String },
+    #[code(InvalidArgument)]
+    #[error(
+        "{0:?} is not in the node's time zone database (tzdata): write such as Europe/Rome or UTC, \
+         with these capitals, or install tzdata on the node"
+    )]
+    UnknownTimeZone(String),
+    #[code(InvalidArgument)]
+    #[error(
+        "{0:?} does not say what to keep: give counts of last, hourly, daily, weekly, monthly or \
+         yearly, each once and 1 to {KEEP_MAX} in all, as in daily=7,weekly=4"
+    )]
+    KeepInvalid(String),
+    #[code(InvalidArgument)]
+    #[error(
+        "a schedule keeps at most {SCHEDULED_SNAPSHOTS_MAX} snapshots of a volume: keep fewer, or make backups"
+    )]
+    KeepsTooManySnapshots,
+}
 
 #[cfg(test)]
 mod tests {

@@ -1,7 +1,9 @@
+use ballast_block::limits::HOST_NAME_BYTES_MAX;
 use ballast_block::{Epoch, Feature, Level};
+use ballast_derive::Coded;
 
 use super::{Volume, VolumePhase, is_host_name};
-use crate::limits::READERS_MAX;
+use crate::limits::{LEASE_REASON_BYTES_MAX, READERS_MAX};
 use crate::stored::{StateProblem, Stored};
 
 /// Which host may use a volume, and how.
@@ -139,4 +141,74 @@ pub(crate) fn are_leases_sound(volume: &Volume) -> bool {
         && epochs.len() == leases.len()
         && leases.len() <= READERS_MAX
         && (leases.is_empty() || volume.phase == VolumePhase::Ready && volume.trashed.is_none())
+}
+
+/// The operation that another host's lease blocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Leased {
+    #[error(
+        "release it there first (unpublish it), or, if that host is gone or cut off, take it over \
+         by force, with a reason (`ballastctl volume attach --force --reason TEXT`)"
+    )]
+    Acquire,
+    #[error(
+        "a volume in use is not deleted; release its leases first (`ballastctl lease list`, \
+         `ballastctl volume detach`)"
+    )]
+    Delete,
+    #[error(
+        "a volume in use is not rolled back; stop its users and release its leases first \
+         (`ballastctl volume detach`), or end them with `--force`"
+    )]
+    Rollback,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
+#[code(FailedPrecondition)]
+pub enum LeaseError {
+    #[code(InvalidArgument)]
+    #[error(
+        "host name {host:?} is not valid: use 1 to {HOST_NAME_BYTES_MAX} of letters, digits, '.', \
+         '-' and '_'"
+    )]
+    HostInvalid { host: String },
+    #[code(InvalidArgument)]
+    #[error(
+        "to take a lease of volume {name:?} by force, give a reason of 1 to \
+         {LEASE_REASON_BYTES_MAX} bytes without control characters: it is kept with the lease"
+    )]
+    LeaseReasonInvalid { name: String },
+    /// Another host's lease blocks the operation. `asked` names the operation and its remedy.
+    #[error("volume {name:?} is leased to host {host:?} ({mode}): {asked}")]
+    VolumeLeased { name: String, host: String, mode: LeaseMode, asked: Leased },
+    #[code(AlreadyExists)]
+    #[error(
+        "host {host:?} has a lease of volume {name:?} already, and a different one ({mode}{}): \
+         release it first",
+        if *read_only { ", read-only" } else { "" }
+    )]
+    LeaseDiffers { name: String, host: String, mode: LeaseMode, read_only: bool },
+    #[code(ResourceExhausted)]
+    #[error("volume {name:?} has {limit} leases, which is the limit: release one first")]
+    TooManyLeases { name: String, limit: usize },
+    #[code(Aborted)]
+    #[error(
+        "leases of volume {name:?} have changed since the caller read them (revision {now}, not {seen}): \
+         read them again"
+    )]
+    LeasesMovedOn { name: String, seen: u64, now: u64 },
+    #[code(ResourceExhausted)]
+    #[error(
+        "snapshot {name:?} has {limit} leases, which is the limit: release one \
+         first"
+    )]
+    TooManySnapshotLeases { name: String, limit: usize },
+    #[code(Aborted)]
+    #[error("a lease of snapshot {name:?} was released after this request was made: ask again")]
+    SnapshotLeasesMovedOn { name: String },
+    #[error(
+        "volume {name:?} is the replay copy of host {host:?}, whose lease of the source has ended: \
+         attach the source to that host first"
+    )]
+    ReplaySourceNotLeased { name: String, host: String },
 }

@@ -1,4 +1,5 @@
-//! The records of the cluster's state, and the queries on them. Only `commands` changes them.
+//! The records of the cluster's state, the queries on them, and the errors and checks that the
+//! commands of several features share. Only `commands` changes the records.
 
 pub mod backups;
 mod check;

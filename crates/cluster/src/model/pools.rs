@@ -6,10 +6,13 @@
 
 use std::num::NonZeroU64;
 
-use ballast_block::limits::POOL_REPLICAS_MAX;
-use ballast_block::{DiskClass, NodeId, NodeShard, PoolId, ShardId};
+use ballast_block::limits::{NODE_SHARDS_MAX, POOL_REPLICAS_MAX};
+use ballast_block::show::show_size;
+use ballast_block::{DiskClass, Level, NodeId, NodeShard, PoolId, ReplicaId, ShardId};
+use ballast_derive::Coded;
 
 use super::ClusterState;
+use crate::limits::NODE_POOLS_MAX;
 use crate::stored::{Keyed, Stored};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
@@ -200,4 +203,92 @@ impl Pool {
         let mark = if noted { marks.settled } else { marks.offered };
         if mark == accepted.get() { Past::SameOrLater } else { Past::RolledBack }
     }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
+#[code(FailedPrecondition)]
+pub enum PoolError {
+    #[code(NotFound)]
+    #[error("pool {pool} is not known: its node has not reported a start with it")]
+    UnknownPool { pool: PoolId },
+    #[code(InvalidArgument)]
+    #[error("boot counter 0 of pool {pool} is not valid: a start raises it to 1 at least")]
+    BootCounterInvalid { pool: PoolId },
+    #[code(InvalidArgument)]
+    #[error(
+        "{shard} of {node} can't serve pool {pool}: a node has {NODE_SHARDS_MAX} shards at most; \
+         configure fewer pools"
+    )]
+    ShardInvalid { node: NodeId, pool: PoolId, shard: ShardId },
+    #[code(InvalidArgument)]
+    #[error(
+        "pool {pool} on {shard} of {node} has a member of the cluster group ({member}), which only \
+         pools of shard-0 have: put the node's pools back in their order in the configuration"
+    )]
+    MemberOnOtherShard { node: NodeId, pool: PoolId, shard: ShardId, member: ReplicaId },
+    #[error(
+        "pool {pool} belongs to {known} of its node and was started on {reported}, because the \
+         pool has not recorded its shard yet: list the node's disks in the order of their shards"
+    )]
+    PoolShardDiffers { pool: PoolId, known: ShardId, reported: ShardId },
+    #[error("pool {pool} belongs to {owner}, not to {node}: move the disk back")]
+    PoolOnOtherNode { pool: PoolId, owner: NodeId, node: NodeId },
+    #[error("pool {pool} was lost and never serves again: make a new pool on its disk")]
+    PoolLost { pool: PoolId },
+    #[error(
+        "pool {pool} is not the one that {node} is known by ({known}): if that one is lost, say so \
+         with `ballastctl pool replace`, and format this one as it tells you"
+    )]
+    PoolNotExpected { node: NodeId, pool: PoolId, known: PoolId },
+    #[error(
+        "pool {pool} knows of a start that the cluster does not know ({settled_boot}, the cluster \
+         knows {known}): the cluster group went back in time; bring back its nodes, or if all run, \
+         export the volumes (docs/guide/last-copy.md)"
+    )]
+    PoolAhead { pool: PoolId, settled_boot: u64, known: u64 },
+    #[error(
+        "pool {pool} can't be replaced: a cluster of {nodes} can't bring back what it held; a cluster of 3 \
+         or more nodes can"
+    )]
+    PoolNotReplaceable { pool: PoolId, nodes: usize },
+    #[error(
+        "pool {pool} can't be abandoned: {left} of the {replicas} replicas of volume {name:?} would be \
+         left, which is no majority, and without one nobody can say what it held; bring back its other \
+         nodes first, delete the volume (from the trash too), or take its loss by force \
+         (docs/guide/recover.md)"
+    )]
+    PoolHoldsMajority { pool: PoolId, name: String, left: usize, replicas: usize },
+    #[error(
+        "pool {pool} can't be abandoned: {left} of the {nodes} nodes would be left in the cluster group, \
+         which is no majority; bring back the others, or finish replacing their pools, first, or take the \
+         loss by force"
+    )]
+    PoolHoldsClusterMajority { pool: PoolId, left: usize, nodes: usize },
+    #[code(ResourceExhausted)]
+    #[error("pool {pool} can't be added: {node} has {NODE_POOLS_MAX} pools, which is its limit")]
+    TooManyPools { node: NodeId, pool: PoolId },
+    #[error(
+        "{node} starts pool {pool} at {known}, and the cluster is at {level}: unless the node raises \
+         its pool within seconds, install the program that the other nodes run"
+    )]
+    PoolLevelTooOld { node: NodeId, pool: PoolId, known: Level, level: Level },
+    #[error(
+        "pool {pool} can't be abandoned: the snapshots of the deleted volume {volume:?} would be left \
+         without a majority of their replicas; bring back their other nodes first, delete them and \
+         their clones (`ballastctl snapshot list --all`), or take their loss by force \
+         (docs/guide/recover.md)"
+    )]
+    PoolHoldsSnapshots { pool: PoolId, volume: String },
+    #[error(
+        "pool {pool} can't be abandoned while volume {volume:?} is switching to other replicas: ask \
+         again in a moment; if the volume has no leader, bring back its nodes, or take the loss by \
+         force (docs/guide/recover.md)"
+    )]
+    PoolIsSwitching { pool: PoolId, volume: String },
+    #[error(
+        "pool {pool} is too small to be a node's first one, which also holds the cluster's state: \
+         it needs room for {} of volumes; enlarge its disk, or put a larger one first",
+        show_size(*least_bytes)
+    )]
+    PoolTooSmallForState { pool: PoolId, least_bytes: u64 },
 }

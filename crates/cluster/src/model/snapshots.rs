@@ -1,7 +1,12 @@
-use ballast_block::{Epoch, Sequence, SnapshotId, VolumeId};
+use ballast_block::limits::{BASES_MAX, NAME_BYTES_MAX};
+use ballast_block::show::show_size;
+use ballast_block::{DiskClass, Epoch, Feature, NodeId, PoolId, Sequence, SnapshotId, VolumeId};
+use ballast_derive::Coded;
 use prost::Message;
 
-use super::{Content, Id, Volume};
+use super::{Content, Id, Volume, class_in_words, exact, is_name, shortened_name};
+use crate::error::Error;
+use crate::limits::{SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX};
 use crate::shared::SharedMap;
 use crate::stored::{Form, Record, StateProblem, Stored, load_distinct, stored_as};
 
@@ -132,6 +137,30 @@ impl Snapshot {
             revision: volume.snapshot_revision + 1,
             released_at: 0,
             request: None,
+        }
+    }
+
+    /// Refuses its deletion while its volume is rolled back to it, or a host reads it.
+    pub(crate) fn check_may_go(&self, volume: &Volume, force: bool) -> Result<(), Error> {
+        if volume.rewrites.rolling_back().is_some_and(|rollback| rollback.to == self.id) {
+            volume.check_not_rolling_back()?;
+        }
+        if let Some(lease) = self.leases.first().filter(|_| !force) {
+            let (name, host) = (self.name.clone(), lease.host.clone());
+            return Err(SnapshotError::SnapshotLeased { name, host }.into());
+        }
+        Ok(())
+    }
+
+    /// Refuses unless it is cut, and not lost.
+    pub fn check_ready(&self) -> Result<(), Error> {
+        let name = self.name.clone();
+        match self.phase {
+            SnapshotPhase::Ready => Ok(()),
+            SnapshotPhase::Lost => Err(SnapshotError::SnapshotLost { name }.into()),
+            SnapshotPhase::Cutting | SnapshotPhase::Deleting => {
+                Err(SnapshotError::SnapshotNotReady { name }.into())
+            }
         }
     }
 }
@@ -477,6 +506,174 @@ impl Rewrites {
             self.rollback.as_mut().filter(|rollback| rollback.phase == RollbackPhase::Running)
         {
             last.phase = phase;
+        }
+    }
+}
+
+/// Checks a snapshot's name, by the rules for volumes.
+pub fn check_snapshot_name(name: &str) -> Result<(), Error> {
+    match is_name(name) {
+        true => Ok(()),
+        false => Err(SnapshotError::SnapshotNameInvalid { name: shortened_name(name) }.into()),
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
+#[code(FailedPrecondition)]
+pub enum SnapshotError {
+    #[code(InvalidArgument)]
+    #[error(
+        "snapshot name {name:?} is not valid: use 1 to {NAME_BYTES_MAX} of a-z, 0-9 and '-', \
+         with a letter or digit at both ends, and not a UUID"
+    )]
+    SnapshotNameInvalid { name: String },
+    #[code(AlreadyExists)]
+    #[error(
+        "snapshot {name:?} exists, and is of {} volume, {volume:?}: use another name",
+        if *is_deleted { "an earlier, deleted" } else { "another" }
+    )]
+    SnapshotNameTaken { name: String, volume: String, is_deleted: bool },
+    #[code(AlreadyExists)]
+    #[error(
+        "{kind} {name:?} exists, and is older than this command: delete it, use another name, or \
+         accept it as it is with `--if-absent`"
+    )]
+    MadeByEarlierRequest { kind: &'static str, name: String },
+    #[code(InvalidArgument)]
+    #[error("snapshots {one:?} and {other:?} are of different volumes: compare two of one volume")]
+    SnapshotsUnrelated { one: String, other: String },
+    /// A collision of random ids.
+    #[code(Aborted)]
+    #[error("snapshot id {snapshot} is in use: ask again")]
+    SnapshotIdTaken { snapshot: SnapshotId },
+    #[code(NotFound)]
+    #[error("snapshot {snapshot} does not exist: see `ballastctl snapshot list`")]
+    UnknownSnapshot { snapshot: SnapshotId },
+    #[error("snapshot {name:?} is still being cut: try again when it is ready")]
+    SnapshotNotReady { name: String },
+    #[error("snapshot {name:?} did not survive a recovery of the cluster: delete it")]
+    SnapshotLost { name: String },
+    #[code(ResourceExhausted)]
+    #[error(
+        "volume {volume:?} has {VOLUME_SNAPSHOTS_MAX} snapshots, those that clones rest on \
+         included, which is the limit: delete snapshots or clones of it"
+    )]
+    TooManySnapshots { volume: String },
+    #[code(ResourceExhausted)]
+    #[error(
+        "pool {pool} of {node} is {percent}% full, and from {SNAPSHOT_POOL_PERCENT_MAX}% on volume \
+         {volume:?} gets no snapshot, because each overwrite would take new space: delete \
+         snapshots or volumes there, or trim them"
+    )]
+    PoolTooFullForSnapshot { volume: String, pool: PoolId, node: NodeId, percent: u64 },
+    #[error(
+        "snapshot {name:?} is leased to host {host:?}: release the lease first \
+         (`ballastctl snapshot detach`), or delete the snapshot by force (`--force`)"
+    )]
+    SnapshotLeased { name: String, host: String },
+    #[error(
+        "volume {volume:?} has snapshots, which can outlive it only from feature {} on: delete them \
+         first, or see `ballastctl cluster level --raise`",
+        Feature::Clones.since()
+    )]
+    VolumeHasSnapshots { volume: String },
+    /// A volume of that name exists, and was not made from the source that was asked for.
+    #[code(AlreadyExists)]
+    #[error("volume {name:?} exists and has another source: {made}; use another name")]
+    VolumeSourceDiffers { name: String, made: String },
+    #[code(OutOfRange)]
+    #[error(
+        "clone {name:?} can't have {}: its source has {}; ask for that or more",
+        exact(*asked_bytes),
+        exact(*source_bytes)
+    )]
+    CloneTooSmall { name: String, asked_bytes: u64, source_bytes: u64 },
+    #[code(InvalidArgument)]
+    #[error(
+        "clone {name:?} can't have {asked} replicas: each lies beside one of its source, which has \
+         {source_replicas}; ask for that many at most, or raise the cluster to feature {} \
+         (`ballastctl cluster level`)",
+        Feature::ReplicaChanges.since()
+    )]
+    CloneTooWide { name: String, asked: u32, source_replicas: u32 },
+    #[error(
+        "clone {name:?} would rest on more than {most} snapshots, one below the other: clone an \
+         earlier source; from feature {} on, such chains are shortened (`ballastctl cluster level`)",
+        Feature::OwnWrites.since()
+    )]
+    CloneTooDeep { name: String, most: u32 },
+    #[error(
+        "volume {volume:?} rests on {BASES_MAX} snapshots, one below the other, and a snapshot of it \
+         could not be cloned: run `ballastctl volume flatten {volume} --wait` first"
+    )]
+    VolumeTooDeep { volume: String },
+    #[error(
+        "volume {volume:?} is being rolled back to snapshot {snapshot:?}: wait until that is done \
+         (`ballastctl volume show {volume}`)"
+    )]
+    VolumeRollingBack { volume: String, snapshot: String },
+    #[error(
+        "snapshot {name:?} is not one of volume {volume:?}, but of {} volume {owner:?}: restore it \
+         with `ballastctl volume create NAME --from-snapshot {name}`",
+        if *is_deleted { "an earlier, deleted" } else { "another" }
+    )]
+    SnapshotOfOtherVolume { name: String, volume: String, owner: String, is_deleted: bool },
+    /// A volume that was written is never formatted, so it would be of no use without its data.
+    #[error(
+        "snapshot {name:?} was taken before its volume was ever written: create a new volume instead"
+    )]
+    SnapshotNeverWritten { name: String },
+    #[code(Aborted)]
+    #[error(
+        "volume {volume:?} was rolled back by another request meanwhile: see `ballastctl volume show \
+         {volume}`, and ask again"
+    )]
+    RollbacksMovedOn { volume: String },
+    #[code(ResourceExhausted)]
+    #[error(
+        "volume {volume:?} needs {} for that on each of its pools, and pool {pool} of {node} has room \
+         for {}: {remedy}",
+        show_size(*needs_bytes),
+        show_size(*room_bytes)
+    )]
+    NoRoomForRewrite {
+        volume: String,
+        needs_bytes: u64,
+        pool: PoolId,
+        node: NodeId,
+        room_bytes: u64,
+        remedy: &'static str,
+    },
+    #[error(
+        "clone {name:?} wants {wanted} replicas, and volume {volume:?}, on which it rests, has only \
+         {left} left: replace the lost pools (see `ballastctl pool list`), or ask for fewer replicas"
+    )]
+    TooFewSourceReplicas { name: String, volume: String, wanted: u32, left: usize },
+    #[code(ResourceExhausted)]
+    #[error(
+        "clone {name:?} needs a replica on pool {pool}, which has reached its limit of replicas: \
+         delete volumes there"
+    )]
+    PoolAtReplicaLimit { name: String, pool: PoolId },
+    #[code(InvalidArgument)]
+    #[error(
+        "clone {volume:?} can't ask for {asked} disks: it begins on the pools of its source, which \
+         asks for {}; ask for the same or for no class, or copy the data to a new volume",
+        class_in_words(*source_has)
+    )]
+    DiskClassNotOfSource { volume: String, asked: DiskClass, source_has: Option<DiskClass> },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_taken_name_says_whether_its_volume_is_deleted() {
+        for (is_deleted, whose) in [(false, "another"), (true, "an earlier, deleted")] {
+            let (name, volume) = ("monday".to_owned(), "db".to_owned());
+            let said = SnapshotError::SnapshotNameTaken { name, volume, is_deleted }.to_string();
+            assert!(said.contains(&format!("is of {whose} volume, \"db\": use")), "{said}");
         }
     }
 }

@@ -7,8 +7,10 @@ use ballast_block::{
 
 use super::{
     AddedByEncode, Backups, Erasures, Keys, Lease, Node, Notices, Part, Pool, PoolState, Replica,
-    ReplicaTable, Rules, SKIPPED, Snapshot, SnapshotGroups, Volume,
+    ReplicaTable, Rules, SKIPPED, Snapshot, SnapshotError, SnapshotGroups, Volume, VolumeError,
+    check_phase,
 };
+use crate::error::Error;
 use crate::shared::{Shared, SharedMap};
 use crate::stored::{ByKey, StateProblem, Stored, distinct};
 
@@ -394,5 +396,25 @@ impl ClusterState {
     pub(crate) fn drop_snapshot(&mut self, id: SnapshotId) {
         let volume = self.snapshot_volumes.remove(&id).expect("the caller found it");
         self.volumes.get_mut(&volume).expect("it is indexed").snapshots.remove(id);
+    }
+
+    /// A volume that users may change.
+    pub(crate) fn usable(&self, id: VolumeId) -> Result<&Volume, Error> {
+        let volume = self.volume(id).filter(|volume| !volume.is_deleted());
+        let volume = volume.ok_or(VolumeError::UnknownVolume { volume: id })?;
+        volume.check_not_restoring()?;
+        check_phase(&volume.name, volume.phase)?;
+        Ok(volume)
+    }
+
+    /// The listed snapshot of that name or id.
+    pub fn find_snapshot(&self, name_or_id: &str) -> Option<(&Volume, &Snapshot)> {
+        let by_id = || self.listed(SnapshotId(uuid::Uuid::try_parse(name_or_id).ok()?)).ok();
+        self.snapshot_by_name(name_or_id).or_else(by_id)
+    }
+
+    pub(crate) fn listed(&self, id: SnapshotId) -> Result<(&Volume, &Snapshot), Error> {
+        let found = self.snapshot(id).filter(|(_, snapshot)| snapshot.is_listed());
+        found.ok_or(SnapshotError::UnknownSnapshot { snapshot: id }.into())
     }
 }

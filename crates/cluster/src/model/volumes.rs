@@ -1,13 +1,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::attributes::{AttributeChanges, Attributes, Limits};
-use ballast_block::{DiskClass, Epoch, Feature, Level, NodeId, Sequence, SnapshotId, VolumeId};
+use ballast_block::limits::{NAME_BYTES_MAX, VOLUME_BYTES_MAX, VOLUME_BYTES_MIN};
+use ballast_block::show::UNITS;
+use ballast_block::{
+    BLOCK_SIZE, DiskClass, Epoch, Feature, Level, NodeId, Sequence, SnapshotId, VolumeId,
+};
+use ballast_derive::Coded;
 use prost::Message;
 
 use super::{
-    AddedByEncode, Ancestry, Base, Changes, Encryption, Lease, LeaseOwner, Part, Rewrites, Series,
-    Snapshot, SnapshotPhase, Snapshots, Standby, Start, VolumeBackups,
+    AddedByEncode, Ancestry, BackupError, Base, Changes, Encryption, Flatten, Lease, LeaseOwner,
+    Part, Rewrites, Series, Snapshot, SnapshotError, SnapshotPhase, Snapshots, Standby, Start,
+    VolumeBackups, is_name, shortened_name,
 };
+use crate::error::Error;
 use crate::limits::CLAIM_BYTES_MAX;
 use crate::shared::SharedMap;
 use crate::stored::{Form, Record, StateProblem, Stored, ZeroIsNone, load_distinct, stored_as};
@@ -338,6 +345,41 @@ impl Volume {
         // One from before the first write can't be rolled back to.
         snapshot.filter(|snapshot| snapshot.is_readable() && snapshot.sequence > Sequence(0))
     }
+
+    /// Refuses while a job fills it.
+    pub(crate) fn check_not_restoring(&self) -> Result<(), Error> {
+        match self.backups.as_ref().and_then(|backups| backups.restoring) {
+            Some(job) => {
+                Err(BackupError::VolumeRestoring { volume: self.name.clone(), job }.into())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses a standby, and a demoted volume.
+    pub fn check_no_standby(&self) -> Result<(), Error> {
+        let Some(Standby { is_demoted, .. }) = self.standby() else { return Ok(()) };
+        Err(BackupError::VolumeIsStandby { volume: self.name.clone(), is_demoted: *is_demoted }
+            .into())
+    }
+
+    pub(crate) fn check_not_following(&self) -> Result<(), Error> {
+        self.following().map_or(Ok(()), |_| self.check_no_standby())
+    }
+
+    /// Refuses while the volume holds a mixture of two moments.
+    pub(crate) fn check_not_rolling_back(&self) -> Result<(), Error> {
+        let Some(rollback) = self.rewrites.rolling_back() else { return Ok(()) };
+        let (volume, snapshot) = (self.name.clone(), rollback.to_name.clone());
+        Err(SnapshotError::VolumeRollingBack { volume, snapshot }.into())
+    }
+
+    /// Asks the group for a flatten, under a number that it has not seen.
+    pub(crate) fn ask_to_flatten(&mut self, skip_damaged: bool, adds_bytes: u64) {
+        self.snapshot_revision += 1;
+        let number = self.snapshot_revision;
+        self.rewrites.flatten = Some(Flatten { number, skip_damaged, adds_bytes });
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
@@ -522,4 +564,176 @@ pub struct Trashed {
 /// What users call a volume: its name, or its id once it is deleted and the name is free.
 pub fn handle(volume: &Volume) -> String {
     if volume.is_deleted() { volume.id.to_string() } else { volume.name.clone() }
+}
+
+/// Checks a volume's name: a DNS label (RFC 1123) that is not a UUID, because a volume may be named
+/// by its id wherever it may be named by its name.
+pub fn check_volume_name(name: &str) -> Result<(), Error> {
+    if is_name(name) {
+        Ok(())
+    } else {
+        Err(VolumeError::VolumeNameInvalid { name: shortened_name(name) }.into())
+    }
+}
+
+pub fn check_volume_size(name: &str, size_bytes: u64) -> Result<(), Error> {
+    let Some(problem) = size_problem(size_bytes) else { return Ok(()) };
+    Err(VolumeError::VolumeSizeInvalid { name: name.to_owned(), size_bytes, problem }.into())
+}
+
+fn size_problem(size_bytes: u64) -> Option<SizeProblem> {
+    match size_bytes {
+        0 => Some(SizeProblem::Zero),
+        _ if !size_bytes.is_multiple_of(BLOCK_SIZE as u64) => Some(SizeProblem::NotWholeBlocks),
+        1..VOLUME_BYTES_MIN => Some(SizeProblem::TooSmall),
+        VOLUME_BYTES_MIN..=VOLUME_BYTES_MAX => None,
+        _ => Some(SizeProblem::TooLarge),
+    }
+}
+
+pub(crate) fn check_replica_count(name: &str, replicas: u32) -> Result<(), Error> {
+    match replicas {
+        1 | 3 | 5 => Ok(()),
+        _ => Err(VolumeError::ReplicaCountInvalid { name: name.to_owned(), replicas }.into()),
+    }
+}
+
+/// Refuses a volume that is being created or deleted.
+pub(crate) fn check_phase(name: &str, phase: VolumePhase) -> Result<(), Error> {
+    match phase {
+        VolumePhase::Creating => Err(VolumeError::VolumeNotReady { name: name.to_owned() }.into()),
+        VolumePhase::Deleting => {
+            Err(VolumeError::VolumeBeingDeleted { name: name.to_owned() }.into())
+        }
+        VolumePhase::Ready => Ok(()),
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SizeProblem {
+    #[error("it is 0; the smallest volume has {}", exact(VOLUME_BYTES_MIN))]
+    Zero,
+    #[error("it is not a multiple of {BLOCK_SIZE}")]
+    NotWholeBlocks,
+    #[error("the smallest volume has {}", exact(VOLUME_BYTES_MIN))]
+    TooSmall,
+    #[error("the largest volume has {}", exact(VOLUME_BYTES_MAX))]
+    TooLarge,
+}
+
+/// Formats a size in the largest unit that needs no rounding: different sizes must not look alike.
+pub(crate) fn exact(bytes: u64) -> String {
+    let fits = |(_, scale): &(&str, u64)| bytes > 0 && bytes.is_multiple_of(*scale);
+    let (unit, scale) = UNITS.into_iter().find(fits).unwrap_or(("bytes", 1));
+    format!("{} {unit}", bytes / scale)
+}
+
+fn volume_difference(size: u64, asked_size: u64, replicas: u32, asked_replicas: u32) -> String {
+    let mut parts = Vec::new();
+    if size != asked_size {
+        parts.push(format!("it has {}, not {}", exact(size), exact(asked_size)));
+    }
+    if replicas != asked_replicas {
+        parts.push(format!("it has {replicas} replicas, not {asked_replicas}"));
+    }
+    parts.join(", and ")
+}
+
+pub(crate) fn class_in_words(class: Option<DiskClass>) -> String {
+    class.map_or_else(|| "disks of any class".to_owned(), |class| format!("{class} disks"))
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
+#[code(FailedPrecondition)]
+pub enum VolumeError {
+    #[code(InvalidArgument)]
+    #[error(
+        "volume name {name:?} is not valid: use 1 to {NAME_BYTES_MAX} of a-z, 0-9 and '-', \
+         with a letter or digit at both ends, and not a UUID"
+    )]
+    VolumeNameInvalid { name: String },
+    #[code(InvalidArgument)]
+    #[error("size of {} for volume {name:?} is not valid: {problem}", exact(*size_bytes))]
+    VolumeSizeInvalid { name: String, size_bytes: u64, problem: SizeProblem },
+    #[code(InvalidArgument)]
+    #[error("{replicas} replicas for volume {name:?} are not valid: use 1, 3 or 5")]
+    ReplicaCountInvalid { name: String, replicas: u32 },
+    /// A volume of that name exists, with other parameters.
+    #[code(AlreadyExists)]
+    #[error(
+        "volume {name:?} exists and is different: {}; use another name, or ask for what it has",
+        volume_difference(*size_bytes, *asked_bytes, *replicas, *asked_replicas)
+    )]
+    VolumeDiffers {
+        name: String,
+        size_bytes: u64,
+        asked_bytes: u64,
+        replicas: u32,
+        asked_replicas: u32,
+    },
+    /// The proposer's random id is in use: a collision, or a retry under a new name.
+    #[code(AlreadyExists)]
+    #[error("volume id {volume} belongs to volume {name:?}: try again with a new id")]
+    VolumeIdTaken { volume: VolumeId, name: String },
+    #[code(NotFound)]
+    #[error("volume {volume} does not exist: see `ballastctl volume list`")]
+    UnknownVolume { volume: VolumeId },
+    #[error("volume {name:?} is still being created: try again when it is ready")]
+    VolumeNotReady { name: String },
+    #[error("volume {name:?} is being deleted: create another one")]
+    VolumeBeingDeleted { name: String },
+    #[code(InvalidArgument)]
+    #[error(
+        "volume {name:?} has {} and can't shrink to {}: create a smaller volume and copy",
+        exact(*size_bytes),
+        exact(*asked_bytes)
+    )]
+    ShrinkRefused { name: String, size_bytes: u64, asked_bytes: u64 },
+    #[code(Aborted)]
+    #[error("volume {0:?} was changed since the request was made: ask again")]
+    VolumeMovedOn(String),
+    #[code(AlreadyExists)]
+    #[error(
+        "volume {volume:?} exists and is different: {difference}; change it with `ballastctl \
+         volume set`, or use another name"
+    )]
+    AttributesDiffer { volume: String, difference: String },
+    #[code(InvalidArgument)]
+    #[error(
+        "volume {volume:?} lies beside its source {of:?}, so it can't have more replicas than that, \
+         or other disks: change the source, or run `ballastctl volume flatten {volume}` first"
+    )]
+    CloneTiedToSource { volume: String, of: String },
+    #[code(AlreadyExists)]
+    #[error("volume {volume:?} exists and is different: it asks for {}, not for {asked} disks", class_in_words(*has))]
+    DiskClassDiffers { volume: String, has: Option<DiskClass>, asked: DiskClass },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn volume_names() {
+        for good in ["a", "data-1", "pvc-7f1e0a3c-0000-4000-8000-000000000000", &"x".repeat(63)] {
+            assert_eq!(check_volume_name(good), Ok(()), "{good}");
+        }
+        let long = "x".repeat(64);
+        let uuid = "7f1e0a3c-0000-4000-8000-000000000000";
+        for bad in ["", "-a", "a-", "A", "a_b", "a/b", "../a", "a.b", "a b", "ä", &long, uuid] {
+            assert!(check_volume_name(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn volume_sizes() {
+        let problem = size_problem;
+        assert_eq!(problem(0), Some(SizeProblem::Zero));
+        assert_eq!(problem((1 << 20) + 1), Some(SizeProblem::NotWholeBlocks));
+        assert_eq!(problem(4096), Some(SizeProblem::TooSmall));
+        assert_eq!(problem(VOLUME_BYTES_MAX + 4096), Some(SizeProblem::TooLarge));
+        assert_eq!(problem(u64::MAX), Some(SizeProblem::NotWholeBlocks));
+        assert_eq!(problem(VOLUME_BYTES_MIN), None);
+        assert_eq!(problem(VOLUME_BYTES_MAX), None);
+    }
 }

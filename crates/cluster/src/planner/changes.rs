@@ -5,18 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use ballast_block::{GroupId, NodeId, NodeShard, PoolId, ReplicaId, ShardId};
 
 use crate::commands::placement::{self, Rank};
-use crate::commands::pools::PoolError;
 use crate::commands::replicas::checks::{
-    check_begin, check_is_changeable, check_pool, check_room, fitting, name_of,
+    check_begin, check_is_changeable, check_pool, check_room, fitting, name_of, no_place,
 };
-use crate::commands::replicas::{Obstacle, ReplicaError, Step, no_place, verifies_reductions};
-use crate::commands::volumes::check_replica_count;
+use crate::commands::replicas::{Step, verifies_reductions};
 use crate::error::Error;
 use crate::health::Observation;
 use crate::machine::Command;
 use crate::model::{
-    ClusterState, Motive, Pool, Replica, Stage, Volume, clones_in_the_way, handle, has_majority,
-    in_maintenance, moving_with,
+    ClusterState, Motive, Obstacle, Pool, PoolError, Replica, ReplicaError, Stage, Volume,
+    check_replica_count, clones_in_the_way, handle, has_majority, in_maintenance, moving_with,
 };
 
 /// Clones of one source that follow it at a time: enough to hide the pauses between the steps of

@@ -74,7 +74,7 @@ pub async fn restore(
         return Ok((begin(control, (id, once), request, new).await?, false));
     };
     // A repetition needs no worker, and its `@latest` does not mean a newer backup.
-    backups::check_same(&volume, Some(&request.backup))?;
+    backups::check_backup(&volume, Some(&request.backup))?;
     if request.standby && volume.following().is_none() {
         return Err(RestoreError::StandbyPromoted(volume.name).into());
     }

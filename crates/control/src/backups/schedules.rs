@@ -6,13 +6,15 @@ use ballast_api::{rpc, v1 as api};
 use ballast_block::VolumeId;
 use ballast_cluster::ClusterState;
 use ballast_cluster::backups::calendar::Calendar;
-use ballast_cluster::backups::schedules::{check_name, find};
-use ballast_cluster::backups::{BackupCommand, Id, Run, Schedule, Seen, SetSchedule};
+use ballast_cluster::backups::schedules::find;
+use ballast_cluster::backups::{
+    BackupCommand, Id, Run, Schedule, Seen, SetSchedule, check_schedule_name,
+};
 use ballast_secure::Role;
 
 use super::{absent, repository};
 use crate::control::Control;
-use crate::error::{Result, invalid};
+use crate::error::Result;
 use crate::report::count;
 use crate::server::{ADMINS, Audit, Context, Handler, Needs, READERS};
 
@@ -129,7 +131,7 @@ pub async fn set(
     joining: &[String],
     leaving: &[String],
 ) -> Result<Schedule> {
-    check_name(&schedule.name)?;
+    check_schedule_name(&schedule.name)?;
     Calendar::new(&schedule.cron, &schedule.zone)?;
     control.read_barrier().await?;
     if let Some(name) = &mut schedule.repository {

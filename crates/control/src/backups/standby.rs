@@ -9,7 +9,7 @@ use std::time::Duration;
 use ballast_api::{rpc, v1 as api};
 use ballast_block::{Epoch, VolumeId};
 use ballast_cluster::backups::protocol::{ListedBackup, ListedSeries, Purpose};
-use ballast_cluster::backups::standby::{self, Followed, Forced, StandbyCommand, Step};
+use ballast_cluster::backups::standby::{Followed, Forced, StandbyCommand, Step};
 use ballast_cluster::backups::{
     BackupCommand, BackupError, FollowWork, Id, Job, PromoteWork, Series,
 };
@@ -17,7 +17,6 @@ use ballast_cluster::limits::STANDBY_AGE_SECONDS_DEFAULT;
 use ballast_cluster::{ClusterState, Error, SnapshotPhase, Volume};
 use ballast_env::planted::PlantedBug;
 use ballast_node::controller::{Controller, Requeue, Schedule};
-
 use ballast_secure::Role;
 
 use super::jobs::{job_response, show_jobs};
@@ -234,7 +233,7 @@ pub async fn promote(control: &Control, volume: &str, how: How) -> Result<Promot
     if standby.is_in_doubt {
         return Err(BackupError::StandbyInDoubt(volume.name.clone()).into());
     }
-    let open_job = || standby::job_of(&control.state(), volume.id).cloned().map(Box::new);
+    let open_job = || control.state().backups().standby_job(volume.id).cloned().map(Box::new);
     if open_job().is_none() {
         let series = look_up(control, &volume).await?;
         let (newest, state) = (series.backups.last(), control.state().cluster());
@@ -358,7 +357,7 @@ impl Standbys {
     fn is_due(&self, state: &ClusterState, volume: &Volume) -> bool {
         volume.is_live()
             && volume.following().is_some_and(|standby| !standby.is_in_doubt)
-            && standby::job_of(state, volume.id).is_none()
+            && state.backups().standby_job(volume.id).is_none()
             && self.0.is_in_charge()
     }
 }

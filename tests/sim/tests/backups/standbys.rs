@@ -231,7 +231,7 @@ impl<'a> Sites<'a> {
 
     async fn until_half_written(&self, volume: &str) -> u64 {
         let (id, admin) = (self.volume(volume).id, self.scene.node(self.node));
-        let open = || standby::job_of(&admin.admin().cluster_state(), id).cloned();
+        let open = || admin.admin().cluster_state().backups().standby_job(id).cloned();
         until(self.scene, "a job begins", || open().is_some()).await;
         self.site.bucket.get_ms.set(3_000);
         until(self.scene, "it is half way", || open().unwrap().progress.position > 0).await;

@@ -11,10 +11,9 @@ use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::tz::{self, TimeZone};
 use jiff::{Timestamp, ZonedDateTime};
 
-use super::{BackupError, shortened};
 use crate::error::Error;
 use crate::limits::{CRON_BYTES_MAX, KEEP_MAX};
-use crate::model::Keep;
+use crate::model::{BackupError, Keep, shortened};
 
 const HOUR_MS: u64 = 3_600_000;
 

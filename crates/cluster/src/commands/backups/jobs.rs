@@ -3,22 +3,130 @@
 //! A worker's word counts only under the job's newest epoch. An open job keeps its snapshot. What
 //! is special about restores is in `restores.rs`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use ballast_block::{NodeId, PoolId, SnapshotId, VolumeId};
+use prost::Message;
 
 use super::standby::{self, following, switching};
-use super::{
-    Ask, BackupError, Finish, Report, Take, named, orphans, restores, shortened, together,
-};
-use crate::commands::backups;
+use super::{named, orphans, restores};
 use crate::error::Error;
 use crate::limits::{JOB_POOL_PERCENT_MAX, SERIES_JOBS_MAX};
 use crate::model::{
-    BackupWork, ClusterState, Edit, End, Holder, Id, Job, Last, Outcome, Pool, PoolState, Progress,
-    Series, Snapshot, Volume, Work,
+    BackupError, BackupWork, CheckWork, ClusterState, Edit, End, Found, Holder, Id, Job, Last,
+    Outcome, Pool, PoolState, Progress, Series, Snapshot, SnapshotPhase, Together, Volume, Work,
+    shortened,
 };
 
 /// Jobs that stay listed after their end: enough for whoever waits for one to see how it ended.
 const ENDED_JOBS_MAX: usize = 128;
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Ask {
+    /// For a backup, apply fills in the series and the name, and a snapshot if there is none.
+    #[prost(message, required, tag = "1")]
+    pub job: Job,
+    /// See [`crate::CreateSnapshot::absent`].
+    #[prost(uint32, repeated, tag = "2")]
+    pub absent: Vec<u32>,
+    /// A backup begins a new series, and leaves the volume's old one as it is.
+    #[prost(bool, tag = "3")]
+    pub begins_anew: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Take {
+    #[prost(uint64, tag = "1")]
+    pub job: u64,
+    /// The [`Job::heard_at`] that the sender has seen for long enough.
+    #[prost(uint64, optional, tag = "2")]
+    pub heard_at: Option<u64>,
+    /// Apply fills in the epoch.
+    #[prost(message, required, tag = "3")]
+    pub holder: Holder,
+    #[prost(uint64, tag = "4")]
+    pub at_ms: u64,
+    #[prost(uint32, repeated, tag = "5")]
+    pub absent: Vec<u32>,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Report {
+    #[prost(uint64, tag = "1")]
+    pub job: u64,
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    #[prost(message, required, tag = "3")]
+    pub progress: Progress,
+    /// The worker gives the job up. With an empty text it is only stopping, and the next need not
+    /// wait.
+    #[prost(string, optional, tag = "4")]
+    pub gives_up: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Finish {
+    #[prost(uint64, tag = "1")]
+    pub job: u64,
+    /// `None` if no worker says so.
+    #[prost(uint64, optional, tag = "2")]
+    pub epoch: Option<u64>,
+    #[prost(message, required, tag = "3")]
+    pub end: End,
+    #[prost(string, tag = "4")]
+    pub problem: String,
+    #[prost(message, optional, tag = "5")]
+    pub progress: Option<Progress>,
+    #[prost(message, optional, tag = "6")]
+    pub found: Option<Found>,
+    /// For a restore test that may follow.
+    #[prost(uint32, repeated, tag = "7")]
+    pub absent: Vec<u32>,
+    /// What a restore has found calls for this check of its series.
+    #[prost(message, optional, tag = "8")]
+    pub check: Option<CheckWork>,
+    /// A backup has failed because the series has another owner.
+    #[prost(bool, tag = "9")]
+    pub is_taken_over: bool,
+    /// A check has found an orphan without backups, or with another owner.
+    #[prost(bool, tag = "10")]
+    pub is_series_over: bool,
+}
+
+/// The open jobs that a worker could do now, unless one has them: restores first, then the other
+/// urgent ones, then by age.
+///
+/// Jobs that change one series run one after the other, in the order of their cuts. So a backup
+/// that is cut when it is taken lets those go first that are cut already.
+pub fn due(state: &ClusterState) -> impl Iterator<Item = &Job> {
+    fn series(job: &Job) -> (&String, Id) {
+        (&job.repository, job.series)
+    }
+    let (restores, others): (Vec<_>, Vec<_>) = state.backups.open().partition(|job| job.fills());
+    let with_cut = others.iter().filter(|job| job.snapshot().is_some());
+    let (with_cut, mut busy) =
+        (BTreeSet::from_iter(with_cut.map(|job| series(job))), BTreeSet::new());
+    let taken = others.iter().filter(|job| job.holder.is_some());
+    let taken = BTreeMap::from_iter(taken.map(|job| (series(job), job.number)));
+    let others = others.into_iter().filter(move |job| {
+        let is_cutting =
+            |id| state.snapshot(id).is_some_and(|found| found.1.phase == SnapshotPhase::Cutting);
+        let is_uncut = matches!(job.what(), Work::Backup(BackupWork { snapshot: None, .. }));
+        let is_passed = taken.get(&series(job)).is_some_and(|number| *number != job.number);
+        if is_passed || (is_uncut && with_cut.contains(&series(job))) {
+            return false;
+        }
+        busy.insert(series(job)) && !job.snapshot().is_some_and(is_cutting)
+    });
+    let (urgent, others): (Vec<_>, Vec<_>) = others.partition(|job| job.is_urgent());
+    restores.into_iter().filter(|job| restores::can_begin(state, job)).chain(urgent).chain(others)
+}
+
+/// The urgent jobs that a worker has, or that only other jobs can keep waiting.
+pub fn urgent(state: &ClusterState) -> impl Iterator<Item = &Job> {
+    let all = state.backups.open().filter(|job| job.is_urgent());
+    all.filter(|job| !job.fills() || restores::can_begin(state, job))
+}
 
 pub(super) fn nodes(numbers: &[u32]) -> Vec<NodeId> {
     numbers.iter().copied().map(NodeId).collect()
@@ -145,7 +253,7 @@ fn hold(state: &mut ClusterState, id: SnapshotId) {
 
 pub(super) fn take(state: &mut ClusterState, take: Take) -> bool {
     let is_meant = |job: &&Job| (job.number, job.heard_at) == (take.job, take.heard_at);
-    let Some(mut job) = backups::due(state).find(is_meant).cloned() else { return false };
+    let Some(mut job) = due(state).find(is_meant).cloned() else { return false };
     let epoch = state.revision + 1;
     if let Work::Backup(BackupWork { snapshot: None, .. }) = job.what() {
         if let Err(error) = cut(state, &mut job, &nodes(&take.absent)) {
@@ -242,7 +350,7 @@ pub(super) fn end(state: &mut ClusterState, finish: Finish) {
     if let Some(work) = finish.check.filter(|_| job.fills()) {
         restores::have_checked(state, &job, work);
     }
-    together::note_end(state, &job);
+    count_for_group(state, &job);
     // Last: the entry that deletes the snapshot must find that the series needs its bookmark.
     if let Some((_, snapshot)) = job.snapshot().and_then(|id| state.snapshot(id)) {
         state.keep_if_needed(Snapshot { jobs: snapshot.jobs - 1, ..snapshot.clone() });
@@ -280,6 +388,18 @@ fn note_end(series: &mut Series, job: &Job, finish: &Finish) {
     if let Some((backup, snapshot)) = finish.end.backup.zip(work.snapshot) {
         series.last = Some(Last { backup, snapshot });
         (series.takes_over, series.is_taken_over) = (false, false);
+    }
+}
+
+/// Counts a job that has ended towards its group.
+fn count_for_group(state: &mut ClusterState, job: &Job) {
+    let Work::Backup(work) = job.what() else { return };
+    let is_its = |together: &Together| together.last_ms == job.asked_ms && together.missing > 0;
+    let together =
+        state.backups.schedules.get(&work.schedule).and_then(|schedule| schedule.together.as_ref());
+    if together.is_some_and(is_its) && job.end.is_some_and(|end| end.outcome() == Outcome::Done) {
+        let schedule = state.backups.schedules.get_mut(&work.schedule).expect("it was found");
+        schedule.together.get_or_insert_default().missing -= 1;
     }
 }
 

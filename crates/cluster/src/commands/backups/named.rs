@@ -5,12 +5,12 @@
 
 use prost::Message;
 
-use super::{Ask, BackupError, Finish, jobs, shortened};
-use crate::commands::snapshots::check_snapshot_name;
+use super::jobs;
+use super::jobs::{Ask, Finish};
 use crate::error::Error;
 use crate::model::{
-    ClusterState, Edit, EditWork, End, Handle, Id, Job, NamedBackup, Outcome, Series, Snapshot,
-    Work,
+    BackupError, ClusterState, Edit, EditWork, End, Handle, Id, Job, NamedBackup, Outcome, Series,
+    Snapshot, Work, check_snapshot_name, shortened,
 };
 
 #[derive(Clone, PartialEq, Eq, Message)]

@@ -5,9 +5,8 @@ use std::collections::BTreeSet;
 
 use ballast_block::{Feature, VolumeId};
 
-use super::shortened;
 use crate::error::Error;
-use crate::model::{ClusterState, Id, Orphan, Series, Volume};
+use crate::model::{ClusterState, Id, Orphan, Series, Volume, shortened};
 
 /// Keeps a record of those of a volume's own series that it `leaves`.
 pub(crate) fn keep(state: &mut ClusterState, id: VolumeId, leaves: impl Fn(&Series) -> bool) {

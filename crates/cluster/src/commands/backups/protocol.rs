@@ -10,7 +10,7 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use bytes::Bytes;
 use prost::{Enumeration, Message, Oneof};
 
-use super::{Finish, Report};
+use super::jobs::{Finish, Report};
 use crate::model::{BackupId, Content, Gap, Id, Job, Keep};
 
 #[derive(Clone, PartialEq, Message)]

@@ -5,17 +5,17 @@
 
 use ballast_block::{Epoch, Feature, Level, NodeId, VolumeId};
 
+use super::jobs;
+use super::jobs::Finish;
 use super::standby::following;
-use super::{BackupError, Finish, jobs, schedules};
-use crate::commands::snapshots::SnapshotError;
-use crate::commands::volumes::{self, CreateVolume};
-use crate::commands::{Apply, Effect, backups, placement, requests};
+use crate::commands::creation::{CreateVolume, check_backup, check_create_volume};
+use crate::commands::{Apply, Effect, placement, requests};
 use crate::error::Error;
 use crate::limits::SNAPSHOT_POOL_PERCENT_MAX;
 use crate::model::{
-    CheckWork, ClusterState, Content, Edit, End, FollowWork, Id, Job, Lease, LeaseMode, LeaseOwner,
-    Outcome, Profile, Replica, ReplicaState, RestoreTest, RestoreWork, Series, Standby, Volume,
-    VolumeBackups, VolumePhase, Work,
+    BackupError, CheckWork, ClusterState, Content, Edit, End, FollowWork, Id, Job, Lease,
+    LeaseMode, LeaseOwner, Outcome, Profile, Replica, ReplicaState, RestoreTest, RestoreWork,
+    Series, Standby, Volume, VolumeBackups, VolumePhase, Work, shortened,
 };
 use crate::stored::{StateProblem, Stored};
 
@@ -52,7 +52,7 @@ impl RestoreVolume {
 pub(crate) fn begin(state: &mut ClusterState, command: RestoreVolume) -> Result<Effect, Error> {
     let RestoreVolume { create, job, asked, max_age_seconds, request } = command;
     if let Some(volume) = state.volume_by_name(&create.name) {
-        check_same(volume, Some(&asked))?;
+        check_backup(volume, Some(&asked))?;
         check_request(volume, request)?;
         return Ok(Effect::volume(volume, false));
     }
@@ -95,21 +95,6 @@ pub(crate) fn begin(state: &mut ClusterState, command: RestoreVolume) -> Result<
         following::add(state, id, job, FollowWork { is_first: true, base, begun, result, ..work });
     }
     Ok(Effect::volume(&state.volumes[&id], true))
-}
-
-/// Refuses unless an existing volume was made from that backup, or from none.
-pub fn check_same(volume: &Volume, asked: Option<&str>) -> Result<(), Error> {
-    let from = volume
-        .backups
-        .as_ref()
-        .map(|backups| &*backups.restored_from)
-        .filter(|origin| !origin.is_empty());
-    if from == asked {
-        return Ok(());
-    }
-    let made =
-        from.map_or("it is from no backup".to_owned(), |origin| format!("it is from {origin}"));
-    Err(SnapshotError::VolumeSourceDiffers { name: volume.name.clone(), made }.into())
 }
 
 /// Refuses if another request has restored an existing volume: the same words may mean a newer
@@ -188,7 +173,7 @@ pub(super) fn have_checked(state: &mut ClusterState, restore: &Job, work: CheckW
     let owner = state
         .volumes()
         .find(|volume| volume.own_series().any(|series| is_its(&series.repository, series.id)));
-    let (id, repository) = (schedules::derive(restore.id, "check"), restore.repository.clone());
+    let (id, repository) = (restore.id.derive("check"), restore.repository.clone());
     let asked_ms = restore.end.and_then(|end| end.at_ms).unwrap_or(restore.asked_ms);
     if let Some(job) = owner.map(|volume| {
         jobs::of_volume(Job { id, repository, work, asked_ms, ..Job::default() }, volume)
@@ -225,7 +210,7 @@ pub(super) fn test_if_due(state: &mut ClusterState, backup: &Job, absent: &[Node
     let begun = scratch_for(state, test, absent).and_then(|command| begin(state, command));
     let source = backup.volume.map(Id::volume);
     if let (Err(error), Some(series)) = (begun, jobs::series_of(state, source, backup)) {
-        let problem = backups::shortened(&format!("no scratch volume could be made: {error}"));
+        let problem = shortened(&format!("no scratch volume could be made: {error}"));
         series.test = Some(RestoreTest { at_ms, seconds: 0, problem });
     }
 }
@@ -248,7 +233,7 @@ fn due_test(state: &ClusterState, backup: &Job) -> Option<(u64, Job)> {
         tested_by: work.snapshot,
         ..RestoreWork::default()
     };
-    let (id, repository) = (schedules::derive(backup.id, "test"), backup.repository.clone());
+    let (id, repository) = (backup.id.derive("test"), backup.repository.clone());
     let (work, series) = (Some(Work::Restore(work)), backup.series);
     Some((at_ms, Job { id, repository, series, work, asked_ms: at_ms, ..Job::default() }))
 }
@@ -268,7 +253,7 @@ fn scratch_for(state: &ClusterState, job: Job, absent: &[NodeId]) -> Result<Rest
         key: source.encryption.as_ref().map(|encryption| encryption.key.clone()),
         profile: Profile::default(),
     };
-    volumes::check_create_volume(&create)?;
+    check_create_volume(&create)?;
     for (_, pool) in placement::choose(state, &create)?.1 {
         let space = state.pools[&pool].space;
         if space.used_bytes + snapshot.data_bytes

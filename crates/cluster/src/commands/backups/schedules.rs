@@ -7,53 +7,54 @@ use std::collections::BTreeSet;
 
 use ballast_block::limits::NAME_BYTES_MAX;
 use ballast_block::{SnapshotId, VolumeId};
-use sha2::{Digest, Sha256};
+use prost::Message;
 
 use super::calendar::{self, Calendar};
-use super::{BackupError, Run, Seen, SetSchedule, jobs, together};
-use crate::commands::backups;
+use super::{jobs, together};
 use crate::error::Error;
-use crate::limits::{
-    SCHEDULE_NAME_BYTES_MAX, SCHEDULED_SNAPSHOTS_MAX, SCHEDULES_MAX, VOLUME_SCHEDULES_MAX,
-};
+use crate::limits::{SCHEDULED_SNAPSHOTS_MAX, SCHEDULES_MAX};
 use crate::model::{
-    BackupWork, ClusterState, Id, Job, Listing, Schedule, Snapshot, Volume, VolumePhase, Work,
-    is_name,
+    BackupError, BackupWork, ClusterState, Id, Job, Listing, Schedule, Seen, Snapshot, Volume,
+    Work, check_schedule_name, check_schedule_names, shortened,
 };
 
-pub fn check_name(name: &str) -> Result<(), Error> {
-    match is_name(name) && name.len() <= SCHEDULE_NAME_BYTES_MAX {
-        true => Ok(()),
-        false => Err(BackupError::ScheduleNameInvalid(backups::shortened(name)).into()),
-    }
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SetSchedule {
+    /// Its revision is the one that the sender saw; 0 if there was no such schedule.
+    #[prost(message, required, tag = "1")]
+    pub schedule: Schedule,
+    #[prost(message, repeated, tag = "2")]
+    pub joining: Vec<Id>,
+    #[prost(message, repeated, tag = "3")]
+    pub leaving: Vec<Id>,
 }
 
-/// Checks the schedules that a volume is to have. They need not exist yet.
-pub fn check_names(volume: &str, names: &BTreeSet<String>) -> Result<(), Error> {
-    if names.len() > VOLUME_SCHEDULES_MAX {
-        return Err(BackupError::TooManySchedulesOfVolume(volume.to_owned()).into());
-    }
-    names.iter().try_for_each(|name| check_name(name))
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Run {
+    #[prost(message, required, tag = "1")]
+    pub schedule: Seen,
+    /// Its new [`Schedule::done_ms`].
+    #[prost(uint64, tag = "2")]
+    pub done_ms: u64,
+    /// `None` only sets that.
+    #[prost(uint64, optional, tag = "3")]
+    pub at_ms: Option<u64>,
+    /// The ids of snapshots and jobs derive from it.
+    #[prost(message, required, tag = "4")]
+    pub random: Id,
+    #[prost(uint32, repeated, tag = "5")]
+    pub absent: Vec<u32>,
+    /// Why the state takes no more snapshots or jobs; empty if it does.
+    #[prost(string, tag = "6")]
+    pub no_room: String,
 }
 
 pub fn find<'a>(state: &'a ClusterState, name: &str) -> Result<&'a Schedule, Error> {
     let found = state.backups.schedules.get(name);
-    found.ok_or_else(|| BackupError::UnknownSchedule(backups::shortened(name)).into())
+    found.ok_or_else(|| BackupError::UnknownSchedule(shortened(name)).into())
 }
 
 impl Schedule {
-    /// Whether its runs include that volume.
-    pub fn is_for(&self, volume: &Volume) -> bool {
-        let is_usable = volume.is_live() && volume.phase_for_users() == VolumePhase::Ready;
-        let is_usable = is_usable && volume.standby().is_none();
-        is_usable && (self.is_for_all || volume.profile.schedules.contains(&self.name))
-    }
-
-    /// How a command names it.
-    pub fn seen(&self) -> Seen {
-        Seen { name: self.name.clone(), revision: self.revision }
-    }
-
     /// Its times; `None` if this machine lacks its time zone.
     pub fn calendar(&self) -> Option<Calendar> {
         Calendar::new(&self.cron, &self.zone).ok()
@@ -64,7 +65,7 @@ impl Schedule {
 pub(super) fn set(state: &mut ClusterState, command: SetSchedule) -> Result<bool, Error> {
     let SetSchedule { mut schedule, joining, leaving } = command;
     let name = schedule.name.clone();
-    check_name(&name)?;
+    check_schedule_name(&name)?;
     let before = state.backups.schedules.get(&name);
     if before.map_or(0, |schedule| schedule.revision) != schedule.revision {
         return Err(BackupError::ScheduleMovedOn(name).into());
@@ -86,7 +87,7 @@ pub(super) fn set(state: &mut ClusterState, command: SetSchedule) -> Result<bool
     for id in &joining {
         let volume = state.usable(id.volume())?;
         let names = volume.profile.schedules.iter().chain([&name]).cloned().collect();
-        check_names(&volume.name, &names)?;
+        check_schedule_names(&volume.name, &names)?;
     }
     for (id, joins) in
         joining.iter().map(|id| (id, true)).chain(leaving.iter().map(|id| (id, false)))
@@ -142,7 +143,7 @@ pub(super) fn run(state: &mut ClusterState, run: &Run) -> bool {
             Some(repository) => ask_for_backups(state, (run, at_ms), repository, &volumes),
             None => cut_snapshots(state, (run, at_ms), &volumes),
         };
-        schedule.problem = backups::shortened(&match &problems[..] {
+        schedule.problem = shortened(&match &problems[..] {
             [] => String::new(),
             [one] => one.clone(),
             [first, more @ ..] => format!("{first} (and {} more volumes)", more.len()),
@@ -151,12 +152,6 @@ pub(super) fn run(state: &mut ClusterState, run: &Run) -> bool {
     (schedule.done_ms, schedule.revision) = (run.done_ms, state.revision + 1);
     state.backups.schedules.insert(schedule.name.clone(), schedule);
     true
-}
-
-/// Another random id from a random one, the same on every replica.
-pub(crate) fn derive(random: Id, purpose: &str) -> Id {
-    let sum = Sha256::new().chain_update(random.uuid()).chain_update(purpose).finalize();
-    VolumeId::from_random(*sum.first_chunk().expect("it has 32 bytes")).0.into()
 }
 
 /// Skips the volumes whose last job of this schedule is still open. Returns the problems.
@@ -175,7 +170,7 @@ fn ask_for_backups(
     let busy =
         BTreeSet::from_iter(state.backups.open().filter(is_own).filter_map(|job| job.volume));
     for volume in volumes.iter().filter(|id| !busy.contains(&id.0.into())) {
-        let (id, repository) = (derive(run.random, &volume.to_string()), repository.to_owned());
+        let (id, repository) = (run.random.derive(&volume.to_string()), repository.to_owned());
         let job = Job {
             id,
             repository,
@@ -205,7 +200,7 @@ fn cut_snapshots(
             return Ok(());
         }
         let draft =
-            state.draft_snapshot(*id, derive(run.random, &id.to_string()).snapshot(), at_ms)?;
+            state.draft_snapshot(*id, run.random.derive(&id.to_string()).snapshot(), at_ms)?;
         state.check_fills(*id, &absent)?;
         let name = snapshot_name(state, schedule, &volume.name, at_ms);
         state.ask_group(Snapshot {

@@ -3,13 +3,12 @@
 //! Apply can't have volumes hold their writes. So a run only notes that a group is owed, and the
 //! cluster group's leader takes it. For backups the members stay hidden, and each gets a job.
 
-use super::{Seen, jobs, schedules};
-use crate::commands::backups;
+use super::jobs;
 use crate::error::Error;
 use crate::limits::GROUP_VOLUMES_MAX;
 use crate::model::{
-    BackupWork, ClusterState, Id, Job, Outcome, Schedule, Snapshot, SnapshotGroup, SnapshotPhase,
-    Together, Volume, Work,
+    BackupWork, ClusterState, Id, Job, Schedule, Seen, Snapshot, SnapshotGroup, SnapshotPhase,
+    Volume, Work, shortened,
 };
 
 /// The series that hold the rest of the groups which `job` makes a backup for.
@@ -45,7 +44,7 @@ pub(crate) fn owing<'a>(state: &'a ClusterState, seen: &Seen) -> Option<&'a Sche
 
 /// Notes why a group is still owed. Returns whether that is news.
 pub(crate) fn note_problem(state: &mut ClusterState, seen: &Seen, problem: &str) -> bool {
-    let problem = backups::shortened(problem);
+    let problem = shortened(problem);
     let is_news = owing(state, seen).is_some_and(|schedule| schedule.problem != problem);
     if is_news {
         state.backups.schedules.get_mut(&seen.name).expect("it was found").problem = problem;
@@ -69,7 +68,7 @@ pub(crate) fn settle(
             let snapshot = Some(member.snapshot);
             let work = BackupWork { snapshot, schedule: name.to_owned(), ..BackupWork::default() };
             let job = Job {
-                id: schedules::derive(member.snapshot, "backup"),
+                id: member.snapshot.derive("backup"),
                 repository: repository.clone(),
                 work: Some(Work::Backup(work)),
                 asked_ms: group.created_at_ms,
@@ -118,18 +117,6 @@ pub(crate) fn is_in_turn(state: &ClusterState, schedule: &Schedule, group: &Snap
         volume.standby().is_none()
             && !others.any(|id| volume.snapshots.get(id).is_some_and(is_later))
     })
-}
-
-/// Counts a job that has ended towards its group.
-pub(super) fn note_end(state: &mut ClusterState, job: &Job) {
-    let Work::Backup(work) = job.what() else { return };
-    let is_its = |together: &Together| together.last_ms == job.asked_ms && together.missing > 0;
-    let together =
-        state.backups.schedules.get(&work.schedule).and_then(|schedule| schedule.together.as_ref());
-    if together.is_some_and(is_its) && job.end.is_some_and(|end| end.outcome() == Outcome::Done) {
-        let schedule = state.backups.schedules.get_mut(&work.schedule).expect("it was found");
-        schedule.together.get_or_insert_default().missing -= 1;
-    }
 }
 
 /// The groups that a schedule no longer keeps. One that lacks a member is a bad one.

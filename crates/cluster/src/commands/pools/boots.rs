@@ -21,13 +21,12 @@ use std::num::NonZeroU64;
 use ballast_block::limits::NODE_SHARDS_MAX;
 use ballast_block::{Feature, Level, NodeId, PoolId, ReplicaId, ShardId};
 
-use super::PoolError;
-use crate::commands::nodes::{NodeError, check_stays};
 use crate::commands::{Effect, Reply};
 use crate::error::Error;
 use crate::limits::{NODE_POOLS_MAX, STATE_OF_POOL_ONE_IN};
 use crate::model::{
-    ClusterState, Disk, Marks, NodeState, Past, Pool, PoolSpace, PoolStart, PoolState,
+    ClusterState, Disk, Marks, NodeError, NodeState, Past, Pool, PoolError, PoolSpace, PoolStart,
+    PoolState, check_stays,
 };
 use crate::stored::Stored;
 

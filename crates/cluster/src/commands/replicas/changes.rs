@@ -16,17 +16,16 @@
 
 use std::collections::BTreeSet;
 
-use ballast_block::{Feature, GroupId, NodeId, PoolId, ReplicaId, VolumeId};
+use ballast_block::{Feature, NodeId, PoolId, ReplicaId, VolumeId};
 
-use super::ReplicaError;
 use super::checks::check_begin;
 use super::founders::give_up;
-use crate::commands::volumes::{VolumeError, end_goal_with_change, goal_left};
+use crate::commands::volumes::{end_goal_with_change, goal_left};
 use crate::commands::{Effect, truncated};
 use crate::error::Error;
 use crate::model::{
-    Cause, Change, Changes, ClusterState, Condition, Motive, Part, Pool, PoolState, Replica,
-    ReplicaState, Stage, Volume, carries_clones, clones_in_the_way, source_of,
+    Cause, Change, ClusterState, Condition, Motive, Part, Pool, PoolState, Replica, ReplicaError,
+    ReplicaState, Stage, Volume, VolumeError, carries_clones, clones_in_the_way, source_of,
 };
 use crate::stored::Stored;
 
@@ -491,18 +490,6 @@ pub(crate) fn note_successor(part: &mut Part, old: &Replica, new: ReplicaId) {
     part.replicas.sort_unstable();
 }
 
-/// Deletes the records of dropped replicas whose data is gone.
-pub(crate) fn delete_removed(state: &mut ClusterState, group_id: GroupId) {
-    let Some(volume) = state.volume_of_group(group_id) else { return };
-    let id = volume.id;
-    for replica in volume.part.changes.dropped.clone() {
-        if state.replicas[&replica].state == ReplicaState::Removed {
-            state.replicas.remove(&replica);
-            volume_mut(state, id).part.changes.dropped.retain(|id| *id != replica);
-        }
-    }
-}
-
 /// Cancels each change that would leave fewer replicas, for a recovery: the lost log may have.
 pub(crate) fn cancel_reductions(state: &mut ClusterState) {
     let is_due = |volume: &&Volume| {
@@ -514,11 +501,4 @@ pub(crate) fn cancel_reductions(state: &mut ClusterState) {
         cancel(state, id, Cause::Recovered);
         volume_mut(state, id).part.changes.revision += 1;
     }
-}
-
-/// Ends the change of a volume that is being deleted: all its replicas go alike.
-pub(crate) fn note_deleted(part: &mut Part) {
-    let all: BTreeSet<ReplicaId> = part.all_replicas().collect();
-    part.replicas = all.into_iter().collect();
-    part.changes = Changes { revision: part.changes.revision, ..Changes::default() };
 }

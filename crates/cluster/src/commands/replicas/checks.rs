@@ -4,15 +4,14 @@ use std::collections::BTreeSet;
 
 use ballast_block::{NodeId, PoolId, ReplicaId};
 
-use super::{Obstacle, ReplicaError, no_place};
+use crate::commands::creation::CreateVolume;
 use crate::commands::placement;
-use crate::commands::pools::PoolError;
-use crate::commands::volumes::{CreateVolume, check_phase, check_replica_count};
 use crate::error::Error;
 use crate::limits::MOVE_POOL_PERCENT_MAX;
 use crate::model::{
-    ClusterState, Duty, Pool, PoolState, Replica, ReplicaState, Volume, clones_of, handle,
-    has_majority, in_maintenance, offered, offers_base, replica_room, source_of,
+    ClusterState, Duty, Obstacle, Pool, PoolError, PoolState, Replica, ReplicaError, ReplicaState,
+    Volume, check_phase, check_replica_count, clones_of, handle, has_majority, in_maintenance,
+    lacks_base, offered, offers_base, replica_room, source_of,
 };
 
 pub(crate) fn name_of(state: &ClusterState, node: NodeId) -> String {
@@ -182,5 +181,19 @@ pub(crate) fn check_begin(
             Err(ReplicaError::CloneHasMoreReplicas { volume: name(), count, clone, has }.into())
         }
         None => Ok(count),
+    }
+}
+
+/// The error for a volume that has `found` places for `wanted` new replicas.
+pub(crate) fn no_place(
+    volume: &Volume,
+    wanted: usize,
+    found: usize,
+    obstacles: Vec<(String, Obstacle)>,
+) -> Error {
+    let volume = volume.name.clone();
+    match lacks_base(&obstacles) {
+        true => ReplicaError::NoPlaceBesideSource { volume, wanted, found, obstacles }.into(),
+        false => ReplicaError::NoPlaceForReplica { volume, wanted, found, obstacles }.into(),
     }
 }

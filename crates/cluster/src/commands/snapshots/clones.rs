@@ -7,26 +7,69 @@
 use std::cmp::Reverse;
 
 use ballast_block::limits::{BASES_MAX, CLONE_DEPTH_MAX};
-use ballast_block::{Feature, NodeId, PoolId, Sequence, ShardId, SnapshotId, VolumeId};
+use ballast_block::{DiskClass, Feature, NodeId, PoolId, Sequence, ShardId, SnapshotId, VolumeId};
 
-use super::{CloneVolume, SnapshotError, check_fill};
-use crate::commands::backups::{BackupError, schedules};
+use super::drafts::check_fill;
+use crate::commands::creation::{
+    CreateVolume, check_create_volume, check_same_attributes, check_source, existing_volume,
+};
 use crate::commands::keys::{self, KeyError};
 use crate::commands::replicas::checks::check_places;
 use crate::commands::requests::check_repeat;
-use crate::commands::volumes::{
-    CreateVolume, check_create_volume, check_same_attributes, check_volume_name, existing_volume,
-};
 use crate::commands::{Effect, placement};
 use crate::error::Error;
 use crate::limits::REWRITE_POOL_PERCENT_MAX;
 use crate::model::{
-    Ancestry, Base, ClusterState, PoolState, Replica, ReplicaState, Snapshot, SnapshotPhase,
-    Source, Start, Volume, VolumePhase, offered, replica_room, width,
+    Ancestry, BackupError, Base, ClusterState, Id, PoolState, Profile, Replica, ReplicaState,
+    Snapshot, SnapshotError, SnapshotPhase, Source, Start, Volume, VolumePhase,
+    check_schedule_names, check_volume_name, offered, replica_room, width,
 };
+use crate::stored::Stored;
 
 /// The sequence of a volume with a base until its first write or trim.
 const AS_BORN: Sequence = Sequence(1);
+
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+pub struct CloneVolume {
+    /// Random, drawn by the proposer; unused when the clone exists.
+    #[stored(1, bytes)]
+    pub volume: VolumeId,
+    /// A DNS label.
+    #[stored(2, string)]
+    pub name: String,
+    #[stored(3, message)]
+    pub source: Source,
+    /// For the hidden snapshot of a source volume: see [`CreateSnapshot::random`].
+    #[stored(4, bytes)]
+    pub random: SnapshotId,
+    /// Size in bytes, at least the source's; `None` = the source's.
+    #[stored(5, uint64)]
+    pub size_bytes: Option<u64>,
+    /// 1, 3 or 5, at most the source's; `None` = the source's.
+    #[stored(6, uint32)]
+    pub replicas: Option<u32>,
+    /// The proposer's wall clock, milliseconds since 1970. For display only.
+    #[stored(7, uint64)]
+    pub created_at_ms: u64,
+    /// See [`crate::CreateVolume::preferred`]. Only nodes that have the source count.
+    #[stored(8, uint32)]
+    pub preferred: Vec<NodeId>,
+    /// See [`crate::CreateVolume::absent`] and [`CreateSnapshot::absent`].
+    #[stored(9, uint32)]
+    pub absent: Vec<NodeId>,
+    /// The class of disks that the source must have; `None` = whichever it has.
+    #[stored(10, enumeration)]
+    pub disks: Option<DiskClass>,
+    /// The name of its wrapping key; `None` = the source's, if that has one.
+    #[stored(11, string)]
+    pub key: Option<String>,
+    /// Its attributes and its claim. It inherits neither.
+    #[stored(12, message, omit_default)]
+    pub profile: Profile,
+    /// See [`crate::requests`].
+    #[stored(13, message)]
+    pub request: Option<Id>,
+}
 
 impl ClusterState {
     pub(crate) fn clone_volume(&mut self, command: CloneVolume) -> Result<Effect, Error> {
@@ -61,7 +104,7 @@ impl ClusterState {
             return Err(SnapshotError::CloneTooWide { name, asked, source_replicas }.into());
         }
         keys::check_known(self, create.key.as_deref())?;
-        schedules::check_names(&create.name, &create.profile.schedules)?;
+        check_schedule_names(&create.name, &create.profile.schedules)?;
         self.check_id_is_free(create.volume)?;
         let start = start_from(parent, &snapshot);
         let depth = match &start {
@@ -171,12 +214,6 @@ impl ClusterState {
         self.put_snapshot(Snapshot { clones: snapshot.clones + 1, ..snapshot.clone() });
     }
 
-    /// Ends one clone's hold on a snapshot.
-    pub(crate) fn release_hold(&mut self, id: SnapshotId) {
-        let (_, snapshot) = self.snapshot(id).expect("a held snapshot stays");
-        self.keep_if_needed(Snapshot { clones: snapshot.clones - 1, ..snapshot.clone() });
-    }
-
     /// Tells the clones that wait for a snapshot what they begin with, now that it is cut. If it is
     /// lost instead, they are deleted: they have no data, and never will.
     pub(super) fn start_clones_of(&mut self, snapshot: &Snapshot) {
@@ -279,18 +316,4 @@ fn existing_clone(volume: &Volume, command: &CloneVolume) -> Result<Effect, Erro
     let made_by = volume.ancestry.as_ref().and_then(|ancestry| ancestry.request);
     check_repeat("volume", &volume.name, made_by, command.request)?;
     Ok(same)
-}
-
-/// Refuses unless an existing volume was made from `source`.
-pub(crate) fn check_source(volume: &Volume, source: Option<Source>) -> Result<(), Error> {
-    let ancestry = volume.ancestry.as_ref();
-    if ancestry.map(|ancestry| ancestry.source) == source {
-        return Ok(());
-    }
-    let made = match ancestry.map(|ancestry| (ancestry.source, &ancestry.source_name)) {
-        None => "it was created empty".to_owned(),
-        Some((Source::Snapshot(id), name)) => format!("it is a clone of snapshot {name:?} ({id})"),
-        Some((Source::Volume(id), name)) => format!("it is a clone of volume {name:?} ({id})"),
-    };
-    Err(SnapshotError::VolumeSourceDiffers { name: volume.name.clone(), made }.into())
 }

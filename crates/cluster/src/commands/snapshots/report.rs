@@ -4,13 +4,71 @@
 //! records that a later revision has changed, and one older than the last is ignored, so a late or
 //! repeated report does no harm.
 
-use ballast_block::{SnapshotId, VolumeId};
+use ballast_block::{Sequence, SnapshotId, VolumeId};
 
-use super::{CutReport, SnapshotsApplied, rewrites};
+use super::rewrites;
 use crate::commands::Effect;
 use crate::commands::backups::jobs;
 use crate::commands::backups::standby::switching;
-use crate::model::{ClusterState, Listing, SKIPPED, Snapshot, SnapshotPhase, Volume, VolumePhase};
+use crate::model::{
+    ClusterState, Listing, SKIPPED, Snapshot, SnapshotContent, SnapshotPhase, Volume, VolumePhase,
+};
+use crate::stored::Stored;
+
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+pub struct SnapshotsApplied {
+    #[stored(1, bytes)]
+    pub volume: VolumeId,
+    /// The snapshot revision that its group has applied.
+    #[stored(2, uint64)]
+    pub revision: u64,
+    /// The snapshots that the group has, and that the cluster lists as cutting or not at all.
+    #[stored(3, message)]
+    pub cuts: Vec<CutReport>,
+    /// Snapshots that the cluster lists and the group does not have.
+    #[stored(4, bytes)]
+    pub absent: Vec<SnapshotId>,
+    /// Whether the group has dropped its head.
+    #[stored(5, bool)]
+    pub ended: bool,
+    /// The proposer's wall clock, milliseconds since 1970: the time of adopted snapshots.
+    #[stored(6, uint64)]
+    pub at_ms: u64,
+    /// What the group has rolled back and flattened; `None` below the level that allows those.
+    #[stored(7, message)]
+    pub rewrites: Option<RewritesApplied>,
+}
+
+/// How far a volume's group has come with rollbacks and flattening.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
+pub struct RewritesApplied {
+    /// The number of its last rewrite, if that has ended; else 0.
+    #[stored(1, uint64)]
+    pub ended: u64,
+    /// See [`crate::Rewrites::flattened`].
+    #[stored(2, uint64)]
+    pub flattened: Option<Sequence>,
+}
+
+/// A snapshot as its volume's group has cut it.
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+pub struct CutReport {
+    #[stored(1, bytes)]
+    pub snapshot: SnapshotId,
+    #[stored(2, uint64)]
+    pub sequence: Sequence,
+    /// Its size then, in bytes.
+    #[stored(3, uint64)]
+    pub size_bytes: u64,
+    #[stored(4, message, optional)]
+    pub content: SnapshotContent,
+    /// Approximate bytes that it had written and not trimmed, without those of its base.
+    #[stored(5, uint64)]
+    pub data_bytes: u64,
+    /// When it was cut, milliseconds since 1970 by its leader's wall clock, if that was noted.
+    #[stored(6, uint64)]
+    pub at_ms: Option<u64>,
+}
 
 impl ClusterState {
     /// Has every volume's group report all its snapshots. The lost tail of the log may have asked
@@ -108,12 +166,6 @@ impl ClusterState {
         self.put_snapshot(ready.clone());
         self.start_clones_of(&ready);
         true
-    }
-
-    pub(crate) fn name_for_adopted(&self, id: SnapshotId) -> String {
-        let numbered = (2_u64..).map(|number| format!("recovered-{id}-{number}"));
-        let names = [format!("recovered-{id}")].into_iter().chain(numbered);
-        self.free_snapshot_name(names)
     }
 
     /// Drops a snapshot that the group has deleted. One that it should have is lost.

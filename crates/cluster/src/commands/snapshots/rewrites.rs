@@ -7,22 +7,51 @@
 use ballast_block::limits::NAME_BYTES_MAX;
 use ballast_block::{NodeId, Sequence, SnapshotId, VolumeId};
 
-use super::{FlattenVolume, RollbackVolume, SnapshotError};
-use crate::commands::leases::{LeaseError, Leased};
 use crate::commands::{Effect, replay};
 use crate::error::Error;
 use crate::model::{
-    ClusterState, Flatten, Listing, PoolState, Rollback, RollbackPhase, Snapshot, Start, Volume,
+    ClusterState, Flatten, LeaseError, Leased, Listing, PoolState, Rollback, RollbackPhase,
+    Snapshot, SnapshotError, Start, Volume,
 };
+use crate::stored::Stored;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+pub struct RollbackVolume {
+    #[stored(1, bytes)]
+    pub volume: VolumeId,
+    #[stored(2, bytes)]
+    pub snapshot: SnapshotId,
+    /// The [`crate::Rewrites::rollbacks`] that the caller saw. With it, a late repetition of the
+    /// command undoes no newer write.
+    #[stored(3, uint64)]
+    pub seen_rollbacks: u64,
+    /// For a snapshot of the present contents, see [`CreateSnapshot::random`]; `None` = take none.
+    #[stored(4, bytes)]
+    pub keep: Option<SnapshotId>,
+    /// End the volume's leases, which otherwise prevent this.
+    #[stored(5, bool)]
+    pub force: bool,
+    /// Leave zeroes where no replica can read the snapshot.
+    #[stored(6, bool)]
+    pub skip_damaged: bool,
+    /// The proposer's wall clock, milliseconds since 1970. For display only.
+    #[stored(7, uint64)]
+    pub at_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+pub struct FlattenVolume {
+    #[stored(1, bytes)]
+    pub volume: VolumeId,
+    /// Leave zeroes where no replica can read the base.
+    #[stored(2, bool)]
+    pub skip_damaged: bool,
+    /// The space that it will take on each pool at most, in bytes, as the proposer counted it.
+    #[stored(3, uint64)]
+    pub adds_bytes: u64,
+}
 
 impl Volume {
-    /// Refuses while the volume holds a mixture of two moments.
-    pub(crate) fn check_not_rolling_back(&self) -> Result<(), Error> {
-        let Some(rollback) = self.rewrites.rolling_back() else { return Ok(()) };
-        let (volume, snapshot) = (self.name.clone(), rollback.to_name.clone());
-        Err(SnapshotError::VolumeRollingBack { volume, snapshot }.into())
-    }
-
     /// Refuses if `adds_bytes` more would take one of its pools over `percent` of its capacity. The
     /// pools of `absent` nodes are left out. The error ends with `remedy`.
     pub fn check_room(
@@ -52,13 +81,6 @@ impl Volume {
             }
         }
         Ok(())
-    }
-
-    /// Asks the group for a flatten, under a number that it has not seen.
-    pub(crate) fn ask_to_flatten(&mut self, skip_damaged: bool, adds_bytes: u64) {
-        self.snapshot_revision += 1;
-        let number = self.snapshot_revision;
-        self.rewrites.flatten = Some(Flatten { number, skip_damaged, adds_bytes });
     }
 }
 

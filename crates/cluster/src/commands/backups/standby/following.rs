@@ -5,12 +5,13 @@
 
 use ballast_block::VolumeId;
 
-use super::{StandbyCommand, cut_named, discard, guard, job_of, standby_mut};
-use crate::commands::backups::{Finish, jobs};
-use crate::commands::volumes::check_volume_size;
+use super::{StandbyCommand, cut_named, discard, guard, standby_mut};
+use crate::commands::backups::jobs;
+use crate::commands::backups::jobs::Finish;
 use crate::error::Error;
 use crate::model::{
     ClusterState, FollowWork, Job, Last, Outcome, Snapshot, SnapshotPhase, Standby, Whole, Work,
+    check_volume_size,
 };
 
 /// Unfinished backups that a standby remembers. With as many, its next job writes everything.
@@ -28,7 +29,7 @@ pub(super) fn update(
     let whole = standby.whole.and_then(|whole| volume.snapshots.get(whole.snapshot.snapshot()));
     // A job's lease would keep what the volume held from being cut.
     let is_early = whole.is_some_and(|snapshot| snapshot.phase == SnapshotPhase::Cutting);
-    if is_early || job_of(state, volume.id).is_some() {
+    if is_early || state.backups.standby_job(volume.id).is_some() {
         return Ok(false);
     }
     check_volume_size(&volume.name, volume.size_bytes.max(work.size_bytes))?;
@@ -66,7 +67,8 @@ pub(super) fn cut(
     command: &StandbyCommand,
     epoch: u64,
 ) -> Result<bool, Error> {
-    let job = job_of(state, command.volume.volume()).filter(|job| job.is_held_under(epoch));
+    let job =
+        state.backups.standby_job(command.volume.volume()).filter(|job| job.is_held_under(epoch));
     let uncut = job
         .and_then(|job| Some((job.number, job.follow().filter(|follow| follow.result.is_none())?)));
     let Some((number, work)) = uncut.map(|(number, work)| (number, work.clone())) else {

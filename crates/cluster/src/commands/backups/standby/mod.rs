@@ -12,11 +12,11 @@ use ballast_block::limits::NAME_BYTES_MAX;
 use ballast_block::{Epoch, SnapshotId, VolumeId};
 use prost::{Message, Oneof};
 
-use super::{BackupError, jobs, restores, shortened};
+use super::{jobs, restores};
 use crate::error::Error;
 use crate::model::{
-    ClusterState, FollowWork, Id, Job, Lease, LeaseMode, LeaseOwner, Listing, PromoteWork, Series,
-    Snapshot, SnapshotPhase, Standby, Volume, VolumePhase, Work,
+    BackupError, ClusterState, FollowWork, Id, Lease, LeaseMode, LeaseOwner, Listing, PromoteWork,
+    Series, Snapshot, Standby, Volume, VolumePhase, shortened,
 };
 
 /// The host of the lease that keeps hosts out.
@@ -105,23 +105,6 @@ impl Volume {
     pub fn filling_lease(&self) -> Option<Epoch> {
         self.standby().and(self.lease(restores::HOST)).map(|lease| lease.epoch)
     }
-
-    /// Refuses a standby, and a demoted volume.
-    pub fn check_no_standby(&self) -> Result<(), Error> {
-        let Some(Standby { is_demoted, .. }) = self.standby() else { return Ok(()) };
-        Err(BackupError::VolumeIsStandby { volume: self.name.clone(), is_demoted: *is_demoted }
-            .into())
-    }
-
-    pub(crate) fn check_not_following(&self) -> Result<(), Error> {
-        self.following().map_or(Ok(()), |_| self.check_no_standby())
-    }
-}
-
-/// The open job that updates or promotes the volume. It has at most one.
-pub fn job_of(state: &ClusterState, volume: VolumeId) -> Option<&Job> {
-    let is_its = |job: &&Job| matches!(job.what(), Work::Follow(_) | Work::Promote(_));
-    state.backups.open().filter(is_its).find(|job| job.volume == Some(volume.0.into()))
 }
 
 /// The standbys that are behind, by the state alone.
@@ -129,7 +112,7 @@ pub fn behind(state: &ClusterState, now_ms: u64) -> Vec<(&Volume, Behind<'_>)> {
     let all = state.volumes().filter(|volume| volume.is_live());
     let all = all.filter_map(|volume| Some((volume, volume.following()?)));
     all.filter_map(|(volume, standby)| {
-        let of_job = job_of(state, volume.id).map(|job| &job.problem);
+        let of_job = state.backups.standby_job(volume.id).map(|job| &job.problem);
         let problem =
             of_job.into_iter().chain([&standby.problem]).find(|problem| !problem.is_empty());
         let since_ms = standby.whole.map_or(volume.created_at_ms, |whole| whole.time_ms);
@@ -222,23 +205,6 @@ fn discard(state: &mut ClusterState, snapshot: SnapshotId) {
     let _kept = state.delete_snapshot(snapshot, true);
 }
 
-/// Refuses to delete the snapshot that a standby would be promoted to, now or next.
-pub(crate) fn check_unneeded(
-    state: &ClusterState,
-    volume: &Volume,
-    snapshot: &Snapshot,
-) -> Result<(), Error> {
-    let Some(standby) = volume.following().filter(|_| snapshot.phase != SnapshotPhase::Lost) else {
-        return Ok(());
-    };
-    let next = job_of(state, volume.id).and_then(|job| job.follow()?.result);
-    if [standby.whole.map(|whole| whole.snapshot), next].contains(&Some(snapshot.id.0.into())) {
-        let (name, volume) = (snapshot.name.clone(), volume.name.clone());
-        return Err(BackupError::SnapshotOfStandby { name, volume }.into());
-    }
-    Ok(())
-}
-
 /// Ends a standby's job and its lease, so that it can be deleted as any volume. In the trash it
 /// stays a standby.
 pub(crate) fn before_deletion(state: &mut ClusterState, id: VolumeId) {
@@ -265,7 +231,7 @@ pub(crate) fn before_destruction(state: &mut ClusterState, id: VolumeId) {
 }
 
 fn cancel_job(state: &mut ClusterState, volume: VolumeId, problem: &str) {
-    if let Some(job) = job_of(state, volume).map(|job| job.number) {
+    if let Some(job) = state.backups.standby_job(volume).map(|job| job.number) {
         jobs::cancel(state, job, problem);
     }
 }

@@ -5,15 +5,14 @@
 
 use ballast_block::VolumeId;
 
-use super::{
-    Followed, Forced, StandbyCommand, cancel_job, cut_named, discard, guard, job_of, standby_mut,
-};
-use crate::commands::backups::{Ask, BackupError, Finish, jobs, orphans, restores, schedules};
+use super::{Followed, Forced, StandbyCommand, cancel_job, cut_named, discard, guard, standby_mut};
+use crate::commands::backups::jobs::{Ask, Finish};
+use crate::commands::backups::{jobs, orphans, restores};
 use crate::commands::snapshots::rewrites;
 use crate::error::Error;
 use crate::model::{
-    BackupId, BackupWork, ClusterState, Found, Job, Outcome, PromoteWork, Series, Standby, Volume,
-    Whole, Work,
+    BackupError, BackupId, BackupWork, ClusterState, Found, Id, Job, Outcome, PromoteWork, Series,
+    Standby, Volume, Whole, Work,
 };
 
 fn check_unleased(volume: &Volume) -> Result<(), Error> {
@@ -146,7 +145,8 @@ pub(super) fn ask_to_promote(
     command: &StandbyCommand,
 ) -> Result<bool, Error> {
     let volume = &state.volumes[&command.volume.volume()];
-    let Some(series) = volume.standby_series().filter(|_| job_of(state, volume.id).is_none())
+    let Some(series) =
+        volume.standby_series().filter(|_| state.backups.standby_job(volume.id).is_none())
     else {
         return Ok(false);
     };
@@ -214,7 +214,7 @@ fn promote(state: &mut ClusterState, id: VolumeId, at_ms: u64, forced: Option<Fo
     for series in backups.series.iter_mut().filter(|series| series.repository == repository) {
         if is_left(series) {
             // Without a record it would go back to the series of its own id, which may be this one.
-            let id = schedules::derive(id.0.into(), &format!("series {revision} {at_ms}"));
+            let id = Id::from(id.0).derive(&format!("series {revision} {at_ms}"));
             let repository = repository.clone();
             *series = Series { repository, id, visited_ms: at_ms, ..Series::default() };
             continue;
@@ -249,7 +249,7 @@ pub(crate) fn after_rollback(state: &mut ClusterState, id: VolumeId, asked_ms: u
         .map(|series| series.repository.clone());
     for repository in Vec::from_iter(taken) {
         if backups_of(state, (id, &repository), |_| true).is_empty() {
-            let job = schedules::derive(id.0.into(), &format!("{repository} {}", state.revision));
+            let job = Id::from(id.0).derive(&format!("{repository} {}", state.revision));
             let work = Some(Work::Backup(BackupWork::default()));
             let job = Job { id: job, repository, work, asked_ms, ..Job::default() };
             jobs::add(state, jobs::of_volume(job, &state.volumes[&id]));

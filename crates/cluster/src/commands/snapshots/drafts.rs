@@ -1,0 +1,92 @@
+//! Whether a volume may have a new snapshot, and the record that asks its group for one. Users,
+//! clones, rollbacks, backups and groups of snapshots all take snapshots this way.
+
+use ballast_block::limits::BASES_MAX;
+use ballast_block::{Feature, NodeId, SnapshotId, VolumeId};
+
+use crate::error::Error;
+use crate::limits::{SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX};
+use crate::model::{ClusterState, Pool, PoolState, Snapshot, SnapshotError, Volume, VolumeError};
+
+impl ClusterState {
+    /// Refuses if a pool of the volume is too full for a snapshot, unless its node is `absent`.
+    pub fn check_fills(&self, id: VolumeId, absent: &[NodeId]) -> Result<(), Error> {
+        let volume = self.usable(id)?;
+        let is_excused = |node| self.level.has(Feature::OwnWrites) && absent.contains(&node);
+        for replica in
+            self.replicas_of(volume.part.group_id).filter(|replica| !is_excused(replica.node))
+        {
+            check_fill(volume, &self.pools[&replica.pool])?;
+        }
+        Ok(())
+    }
+
+    /// The record of a new hidden snapshot, if the volume may have one. Changes nothing.
+    pub(crate) fn draft_snapshot(
+        &self,
+        id: VolumeId,
+        random: SnapshotId,
+        created_at_ms: u64,
+    ) -> Result<Snapshot, Error> {
+        self.usable(id)?.check_not_following()?;
+        self.draft_snapshot_of_any(id, random, created_at_ms)
+    }
+
+    /// The same, also of a standby.
+    pub(crate) fn draft_snapshot_of_any(
+        &self,
+        id: VolumeId,
+        random: SnapshotId,
+        created_at_ms: u64,
+    ) -> Result<Snapshot, Error> {
+        let volume = self.usable(id)?;
+        let name = || volume.name.clone();
+        volume.check_not_rolling_back()?;
+        if volume.part.changes.widening {
+            // One from before the end of its flatten would tie it to its source's pools.
+            return Err(VolumeError::VolumeNotReady { name: name() }.into());
+        }
+        if volume.snapshots.len() >= VOLUME_SNAPSHOTS_MAX {
+            return Err(SnapshotError::TooManySnapshots { volume: name() }.into());
+        }
+        if volume.depth() >= BASES_MAX {
+            return Err(SnapshotError::VolumeTooDeep { volume: name() }.into());
+        }
+        let snapshot = derive_id(random, self.revision);
+        if self.snapshot(snapshot).is_some() {
+            return Err(SnapshotError::SnapshotIdTaken { snapshot }.into());
+        }
+        Ok(Snapshot::cutting(snapshot, volume, created_at_ms))
+    }
+
+    /// Stores a record that the volume's group must act on, under the next snapshot revision.
+    pub(crate) fn ask_group(&mut self, snapshot: Snapshot) {
+        let volume = self.volumes.get_mut(&snapshot.volume).expect("the caller found it");
+        volume.snapshot_revision += 1;
+        let revision = volume.snapshot_revision;
+        self.put_snapshot(Snapshot { revision, ..snapshot });
+    }
+
+    pub(crate) fn name_for_adopted(&self, id: SnapshotId) -> String {
+        let numbered = (2_u64..).map(|number| format!("recovered-{id}-{number}"));
+        let names = [format!("recovered-{id}")].into_iter().chain(numbered);
+        self.free_snapshot_name(names)
+    }
+}
+
+/// Mixes `revision` into the last six bytes, which carry neither the UUID's version nor variant.
+fn derive_id(random: SnapshotId, revision: u64) -> SnapshotId {
+    let mixed = u128::from_be_bytes(*random.as_bytes()) ^ u128::from(revision % (1 << 48));
+    SnapshotId::from_bytes(mixed.to_be_bytes())
+}
+
+/// Refuses if a pool of `volume` is too full for a snapshot. A lost pool takes no writes.
+pub(super) fn check_fill(volume: &Volume, pool: &Pool) -> Result<(), Error> {
+    let used = u128::from(pool.space.used_bytes) * 100;
+    let percent = used.checked_div(pool.space.capacity_bytes.into()).unwrap_or(100).min(100) as u64;
+    if percent < SNAPSHOT_POOL_PERCENT_MAX || pool.state == PoolState::Lost {
+        return Ok(());
+    }
+    let (volume, node) = (volume.name.clone(), pool.node);
+    Err(SnapshotError::PoolTooFullForSnapshot { volume, pool: pool.id, node, percent }.into())
+}
