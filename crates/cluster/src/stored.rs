@@ -20,8 +20,8 @@
 //! The protobuf types are `bool`, `uint32`, `uint64`, `fixed64`, `string`, `bytes`, `enumeration`,
 //! `message`, and `map = "KEY, VALUE"`.
 //!
-//! The records of backups and snapshot groups derive `prost::Message` themselves, and are frozen in
-//! the same way.
+//! A few types that peer calls also carry derive `prost::Message` themselves, and are frozen in the
+//! same way.
 //!
 //! | attribute | on | meaning |
 //! |---|---|---|
@@ -30,7 +30,7 @@
 //! | `(.., zero_is_none)` | an `Option` | `None` is stored as 0 |
 //! | `(.., with = F)` | a field or variant | converted by the [`Form`] `F`. Add `optional` or `repeated` if the record is |
 //! | `(1, uint64; 2, bool)` | a field | the field's record is a tuple, and each element has its own tag. The first part names the whole field's conversion |
-//! | `(3..=8)` | a field | an enum's variants, with these tags, lie directly in this message |
+//! | `(3..=8)`, `(3..=8, 11..=12)` | a field | an enum's variants, with these tags, lie directly in this message |
 //! | `(skip)` | a field | not stored, and loaded as the default |
 //! | `(1)` | a variant | its number; if any variant has fields, the tag of a message of this one's fields |
 //! | `(1, uint64)` | a variant | tag and type of its only field. Without a field it is stored as `true` |
@@ -64,6 +64,10 @@ pub(crate) trait Stored: Sized {
 }
 
 pub(crate) type Record<T> = <T as Stored>::Record;
+
+pub(crate) fn encoded_len(value: &impl Stored<Record: prost::Message>) -> usize {
+    prost::Message::encoded_len(&value.store())
+}
 
 /// A way to store a `T` that differs from the type's own [`Stored`].
 pub(crate) trait Form<T> {

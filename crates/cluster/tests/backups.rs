@@ -1,17 +1,18 @@
 //! Jobs and schedules: late and repeated commands, full pools, the calendar, and what is stored.
 
-use ballast_block::Epoch;
+use ballast_block::{Epoch, NodeId};
 use ballast_cluster::backups::calendar::{Calendar, Due};
 use ballast_cluster::backups::{
-    self, Ask, BackupCommand, BackupId, BackupWork, CheckWork, Content, Edit, EditWork, End,
-    Finish, Found, Holder, Id, Job, Keep, Outcome, Progress, Report, Repository, RestoreVolume,
-    RestoreWork, Run, Schedule, SetSchedule, Take, Work,
+    self, Ask, BackupCommand, BackupId, BackupWork, CheckWork, Edit, EditWork, End, Finish, Found,
+    Holder, Id, Job, Keep, Outcome, Progress, Report, Repository, RestoreVolume, RestoreWork, Run,
+    Schedule, SetSchedule, Take, Work,
 };
 use ballast_cluster::leases::LeaseCommand;
 use ballast_cluster::snapshots::SnapshotCommand;
 use ballast_cluster::volumes::VolumeCommand;
 use ballast_cluster::{
-    ClusterCommand, ClusterState, Command, LeaseMode, PoolState, SnapshotPhase, SnapshotsApplied,
+    ClusterCommand, ClusterState, Command, LeaseMode, PoolState, SnapshotContent, SnapshotPhase,
+    SnapshotsApplied,
 };
 
 use crate::common::snapshots::{
@@ -42,20 +43,13 @@ pub fn with_repository() -> ClusterState {
 }
 
 pub fn job(request: u8, work: Work) -> Job {
-    let (repository, volume) = ("offsite".to_owned(), Some(id(1)));
-    Job {
-        id: id(request),
-        repository,
-        series: id(1),
-        volume,
-        work: Some(work),
-        asked_ms: 5,
-        ..Job::default()
-    }
+    let job = Job::new(id(request), "offsite".to_owned(), work, 5);
+    Job { series: id(1), volume: Some(volume_id(1)), ..job }
 }
 
 pub fn ask(request: u8, work: Work) -> Command {
-    BackupCommand::Ask(Ask { job: job(request, work), absent: vec![7], begins_anew: false }).into()
+    BackupCommand::Ask(Ask { job: job(request, work), absent: vec![NodeId(7)], begins_anew: false })
+        .into()
 }
 
 pub fn back_up(request: u8) -> Command {
@@ -75,7 +69,7 @@ pub fn hand_out(state: &mut ClusterState, job: u64) -> u64 {
 }
 
 pub fn finish(job: u64, epoch: u64, outcome: Outcome) -> Command {
-    let end = End { outcome: outcome.into(), at_ms: Some(8), backup: Some(BACKUP) };
+    let end = End { outcome, at_ms: Some(8), backup: Some(BACKUP) };
     let found = Some(Found { good_ms: Some(5), damaged: 1 });
     BackupCommand::Finish(Finish { job, epoch: Some(epoch), end, found, ..Finish::default() })
         .into()
@@ -85,7 +79,7 @@ pub fn restore(request: u8) -> Command {
     let Command::Volume(VolumeCommand::Create(create)) = create("again", 2, 3) else {
         unreachable!()
     };
-    let content = Some(Content { fs_type: Some("xfs".to_owned()) });
+    let content = SnapshotContent::Filesystem("xfs".to_owned());
     let work =
         RestoreWork { backup: BACKUP, content, skips_damaged: true, ..RestoreWork::default() };
     let (job, asked) = (job(request, Work::Restore(work)), "offsite/data@1".to_owned());
@@ -141,7 +135,7 @@ fn only_the_newest_worker_ends_a_job_and_jobs_of_a_series_take_turns() {
 fn a_job_keeps_its_snapshot_and_its_volumes_data_unless_a_pool_fills() {
     let mut state = with_repository();
     let snapshot = ready_snapshot(&mut state, 1, "mine", 10);
-    let work = BackupWork { snapshot: Some(snapshot.0.into()), ..BackupWork::default() };
+    let work = BackupWork { snapshot: Some(snapshot), ..BackupWork::default() };
     checked(&mut state, ask(60, Work::Backup(work)));
     checked(&mut state, report(1, PoolState::Ok, 1 << 40, 91 << 34));
     checked(&mut state, delete(snapshot));
@@ -164,7 +158,7 @@ fn a_volume_that_is_being_restored_is_its_jobs_alone() {
     form(&mut state, 2);
     let epoch = hand_out(&mut state, 1);
     assert_eq!(volume(&state, 2).leases[0].epoch, Epoch::new(epoch).unwrap());
-    let edit = EditWork { backups: vec![BACKUP], edit: Edit::Delete.into(), snapshots: Vec::new() };
+    let edit = EditWork { backups: vec![BACKUP], edit: Edit::Delete, snapshots: Vec::new() };
     for command in [
         Command::Lease(LeaseCommand::Acquire(acquire(2, "a", LeaseMode::Readers))),
         snapshot_of(volume_id(2), "early"),
@@ -211,8 +205,7 @@ fn a_restore_in_doubt_keeps_its_volume_until_that_has_spoken_or_is_lost() {
 #[test]
 fn a_backup_that_is_being_deleted_is_not_restored() {
     let mut state = with_repository();
-    let edit =
-        EditWork { backups: vec![BACKUP], edit: Edit::DeleteAtOnce.into(), snapshots: Vec::new() };
+    let edit = EditWork { backups: vec![BACKUP], edit: Edit::DeleteAtOnce, snapshots: Vec::new() };
     checked(&mut state, ask(61, Work::Edit(edit)));
     assert!(refusal_of(&mut state, restore(60)).contains("job 1 deletes"));
 }
@@ -293,7 +286,7 @@ fn backups_v11() {
         done_ms: 2,
         ..Schedule::default()
     };
-    let set = SetSchedule { schedule, joining: vec![id(1)], leaving: vec![id(9)] };
+    let set = SetSchedule { schedule, joining: vec![volume_id(1)], leaving: vec![volume_id(9)] };
     apply(&mut state, BackupCommand::SetSchedule(set).into());
     let seen = state.backups().schedules()["nightly"].seen();
     let run = Run {
@@ -330,7 +323,7 @@ fn backups_v11() {
             61,
             Work::Edit(EditWork {
                 backups: vec![BACKUP],
-                edit: Edit::Undelete.into(),
+                edit: Edit::Undelete,
                 snapshots: Vec::new(),
             }),
         ),
@@ -350,7 +343,7 @@ fn a_series_from_a_repository_is_recorded_until_its_volume_continues_it() {
     let mut state = with_repository();
     let repository = offsite(50).name;
     let series = backups::Series { repository, id: id(1), ..Default::default() };
-    let orphan = backups::Orphan { volume: id(1), name: "data".to_owned(), series };
+    let orphan = backups::Orphan { volume: volume_id(1), name: "data".to_owned(), series };
     let adopt = Command::from(BackupCommand::Adopt(orphan));
     compare_both(include_str!("golden/adopted-v12.txt"), vec![adopt.clone()], state.clone());
     assert!(state.check_level(&adopt).is_err());

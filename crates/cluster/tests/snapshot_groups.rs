@@ -1,6 +1,7 @@
 //! Groups of snapshots: pending and listed, their members' names, deletions, recoveries, and what
 //! is stored.
 
+use ballast_block::NodeId;
 use ballast_cluster::backups::{
     BackupCommand, End, Finish, Id, Outcome, Repository, Run, Schedule, SetSchedule, together,
 };
@@ -29,12 +30,12 @@ pub fn with_two() -> ClusterState {
 }
 
 fn begin(group: u8, volumes: &[u8]) -> Command {
-    let volumes = volumes.iter().copied().map(id).collect();
+    let volumes = volumes.iter().copied().map(volume_id).collect();
     SnapshotGroupCommand::Begin(Begin {
         id: id(group),
         volumes,
         at_ms: 77,
-        absent: vec![7],
+        absent: vec![NodeId(7)],
         is_for_backups: false,
     })
     .into()
@@ -240,7 +241,7 @@ fn run_and_cut(state: &mut ClusterState, group: u8) -> Command {
     run(state);
     let numbers = (1..=2).filter(|it| state.volume(volume_id(*it)).is_some_and(|it| it.is_live()));
     let numbers = Vec::from_iter(numbers);
-    let (volumes, at_ms) = (numbers.iter().copied().map(id).collect(), group.into());
+    let (volumes, at_ms) = (numbers.iter().copied().map(volume_id).collect(), group.into());
     let is_for_backups = schedule(state).repository.is_some();
     let begin = Begin { id: id(group), volumes, at_ms, absent: Vec::new(), is_for_backups };
     checked(state, SnapshotGroupCommand::Begin(begin).into());
@@ -285,8 +286,8 @@ fn a_run_gets_one_group_and_retention_counts_only_whole_ones() {
 /// Ends the open jobs, those of the second volume as `outcome`.
 fn end_jobs(state: &mut ClusterState, outcome: Outcome) {
     for job in Vec::from_iter(state.backups().open().cloned()) {
-        let outcome = if job.volume == Some(id(2)) { outcome } else { Outcome::Done };
-        let end = End { outcome: outcome.into(), ..End::default() };
+        let outcome = if job.volume == Some(volume_id(2)) { outcome } else { Outcome::Done };
+        let end = End { outcome, ..End::default() };
         let finish = Finish { job: job.number, end, ..Finish::default() };
         checked(state, BackupCommand::Finish(finish).into());
     }
@@ -335,7 +336,7 @@ fn backups_with_a_deleted_volume_are_not_displaced_until_the_schedule_is_set() {
         end_jobs(state, Outcome::Done);
         !schedule(state).together.unwrap().gaps().iter().any(|it| it.has(group.into()))
     };
-    set(&mut state, vec![id(1), id(2)]);
+    set(&mut state, vec![volume_id(1), volume_id(2)]);
     assert!(counts(&mut state, 10));
     set(&mut state, Vec::new());
     checked(&mut state, delete_volume(2));

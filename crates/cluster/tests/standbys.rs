@@ -3,15 +3,16 @@
 use ballast_block::attributes::Attribute;
 use ballast_cluster::backups::standby::{self, Behind, Followed, Forced, StandbyCommand, Step};
 use ballast_cluster::backups::{
-    self, Ask, BackupCommand, BackupId, BackupWork, Content, FollowWork, Job, Outcome, PromoteWork,
-    Release, RestoreVolume, Work,
+    self, Ask, BackupCommand, BackupId, BackupWork, FollowWork, Job, Outcome, Release,
+    RestoreVolume, Work,
 };
 use ballast_cluster::leases::LeaseCommand;
 use ballast_cluster::snapshots::SnapshotCommand;
 use ballast_cluster::trash::{self, TrashCommand};
 use ballast_cluster::volumes::{ModifyVolume, VolumeCommand};
 use ballast_cluster::{
-    ClusterCommand, ClusterState, Command, LeaseMode, Reply, SnapshotsApplied, Source, VolumePhase,
+    ClusterCommand, ClusterState, Command, LeaseMode, Reply, SnapshotContent, SnapshotsApplied,
+    Source, VolumePhase,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -30,7 +31,7 @@ fn work(number: u8) -> FollowWork {
         backup: BackupId { number: number.into(), ..BACKUP },
         time_ms: 4,
         size_bytes: u64::from(number) * 64 * MIB,
-        content: Some(Content { fs_type: None }),
+        content: SnapshotContent::Raw,
         recoveries: 3,
         ..FollowWork::default()
     }
@@ -52,7 +53,7 @@ fn new_standby(request: u8) -> Command {
 
 fn step(state: &ClusterState, volume: u8, request: u8, step: Step) -> Command {
     let lease_revision = state.volume(volume_id(volume)).map_or(0, |it| it.lease_revision);
-    let (volume, random, step) = (id(volume), id(request), Some(step));
+    let (volume, random) = (volume_id(volume), id(request));
     let absent = Vec::new();
     BackupCommand::Standby(StandbyCommand {
         volume,
@@ -128,15 +129,14 @@ fn a_named_backup_is_never_cut_twice() {
     checked(&mut state, named(61, "snapshot-1"));
     let known = state.backups().named("snapshot-1").unwrap();
     assert_eq!(
-        (known.handle, known.outcome(), state.backups().open().count()),
-        (first, Outcome::Cancelled, 0)
+        (known.handle, known.outcome, state.backups().open().count()),
+        (first, Some(Outcome::Cancelled), 0)
     );
 
     // Its worker may have committed it all the same.
     let command = release(&state, "snapshot-1", 62).unwrap();
     checked(&mut state, command);
-    let deletes =
-        |it: &Job| matches!(it.what(), Work::Edit(it) if it.snapshots == [first.snapshot]);
+    let deletes = |it: &Job| matches!(&it.work, Work::Edit(it) if it.snapshots == [first.snapshot]);
     assert!(state.backups().named("snapshot-1").is_none() && state.backups().open().any(deletes));
 }
 
@@ -167,7 +167,7 @@ fn a_final_backup_and_a_promotion_go_before_older_jobs_of_other_series() {
     assert_eq!(due_and_urgent(&state), (vec![2, 1], vec![2]));
     let epoch = hand_out(&mut state, 2);
     checked(&mut state, finish(2, epoch, Outcome::Done));
-    let command = step(&state, 1, 64, Step::Promote(PromoteWork {}));
+    let command = step(&state, 1, 64, Step::Promote);
     checked(&mut state, command);
     assert_eq!(due_and_urgent(&state), (vec![3, 1], vec![3]));
 }
@@ -177,13 +177,13 @@ fn a_job_ends_with_a_volume_whose_deletion_a_recovery_had_lost() {
     let mut state = with_repository();
     ready_snapshot(&mut state, 1, "keeps-it", 5);
     demote(&mut state);
-    let promote = step(&state, 1, 64, Step::Promote(PromoteWork {}));
+    let promote = step(&state, 1, 64, Step::Promote);
     checked(&mut state, promote);
     let epoch = hand_out(&mut state, 2);
     let report = SnapshotsApplied { ended: true, ..all_taken(&volume(&state, 1), 20) };
     checked(&mut state, Command::Snapshot(SnapshotCommand::Applied(report)));
     checked(&mut state, finish(2, epoch, Outcome::Done));
-    assert_eq!(state.backups().job(2).unwrap().end.unwrap().outcome(), Outcome::Cancelled);
+    assert_eq!(state.backups().job(2).unwrap().end.unwrap().outcome, Outcome::Cancelled);
 }
 
 #[test]
@@ -253,8 +253,8 @@ fn command(state: &ClusterState, (kind, pick): (u8, Index), request: u8) -> Opti
         0 => of(Step::Demote("offsite".to_owned())),
         1 => of(follow(1 + request % 5 / 4)),
         2 | 3 => of(Step::Update(work(request % 4 + 1))),
-        4 | 5 => step(state, job?.volume?.uuid().as_bytes()[0], request, Step::Cut(epoch)),
-        6 => of(Step::Promote(PromoteWork {})),
+        4 | 5 => step(state, job?.volume?.as_bytes()[0], request, Step::Cut(epoch)),
+        6 => of(Step::Promote),
         7 => of(Step::Force(Forced {
             keeps_head: request.is_multiple_of(3),
             leaves_series: request.is_multiple_of(4),
@@ -330,7 +330,7 @@ fn standbys_v11() {
     apply(&mut state, &|it| step(it, 2, 61, Step::Cut(epoch)));
     take(&mut state, 2, 10);
     apply(&mut state, &|_| finish(1, epoch, Outcome::Done));
-    apply(&mut state, &|it| step(it, 2, 62, Step::Promote(PromoteWork {})));
+    apply(&mut state, &|it| step(it, 2, 62, Step::Promote));
     apply(&mut state, &|it| step(it, 2, 63, Step::Force(Forced::default())));
     apply(&mut state, &|_| named(64, "one"));
     apply(&mut state, &|_| named(65, "two"));

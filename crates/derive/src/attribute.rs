@@ -1,5 +1,3 @@
-use std::ops::RangeInclusive;
-
 use proc_macro2::TokenStream;
 use quote::{ToTokens, quote};
 use syn::parse::{Parse, ParseStream};
@@ -10,7 +8,7 @@ use syn::{Attribute, Error, Ident, LitInt, LitStr, Path, Result, Token, Type};
 #[derive(Default)]
 pub struct Options {
     /// One tag, or those of an inline `oneof`.
-    pub tags: Option<RangeInclusive<u32>>,
+    pub tags: Vec<u32>,
     /// The protobuf type, as prost's attribute spells it.
     pub kind: Option<TokenStream>,
     /// `optional` or `repeated`.
@@ -45,7 +43,7 @@ impl Options {
     }
 
     pub fn first_tag(&self, item: impl ToTokens) -> Result<u32> {
-        let tag = self.tags.as_ref().map(|tags| *tags.start());
+        let tag = self.tags.first().copied();
         tag.ok_or_else(|| Error::new_spanned(item, "needs a tag, as in `#[stored(1, ..)]`"))
     }
 
@@ -56,12 +54,13 @@ impl Options {
     }
 
     fn parse_tags(&mut self, input: ParseStream) -> Result<()> {
-        let first = input.parse::<LitInt>()?.base10_parse()?;
-        self.tags = Some(first..=first);
+        let first: u32 = input.parse::<LitInt>()?.base10_parse()?;
+        let mut last = first;
         if input.parse::<Option<Token![..=]>>()?.is_some() {
-            self.tags = Some(first..=input.parse::<LitInt>()?.base10_parse()?);
+            last = input.parse::<LitInt>()?.base10_parse()?;
             (self.is_oneof, self.form) = (true, Some(quote!(crate::stored::Inline)));
         }
+        self.tags.extend(first..=last);
         Ok(())
     }
 

@@ -149,7 +149,7 @@ impl Field {
             // prost takes only a plain path here.
             let alias = format_ident!("{record}Oneof");
             items.extend(quote!(type #alias = <#value as crate::stored::StoredOneof>::Oneof;));
-            let tags = options.tags.clone().into_iter().flatten();
+            let tags = options.tags.iter().copied();
             let last_tag = tags.clone().max();
             items.extend(quote!(
                 const _: () = assert!(
@@ -158,7 +158,9 @@ impl Field {
                 );
             ));
             let (path, tags) = (alias.to_string(), tag_list(tags));
-            return Ok(quote!(#[prost(oneof = #path, tags = #tags)] #name: Option<#alias>,));
+            return Ok(
+                quote!(#[prost(oneof = #path, tags = #tags)] pub(crate) #name: Option<#alias>,),
+            );
         }
         let kind = options.kind.as_ref();
         let kind = kind.ok_or_else(|| Error::new_spanned(value, "needs a protobuf type"))?;

@@ -59,8 +59,7 @@ impl<'a> Attempt<'a> {
 
     /// The job's volume.
     pub(crate) fn owner(&self) -> Owner {
-        let volume = self.job().volume.unwrap_or_default().volume();
-        Owner::Volume(self.assignment.cluster.cluster(), volume)
+        Owner::Volume(self.assignment.cluster, self.job().volume.unwrap_or_default())
     }
 
     pub(crate) fn machine(&self) -> &dyn Machine {
@@ -84,15 +83,15 @@ impl<'a> Attempt<'a> {
 
     pub(crate) fn log(&self, text: &str) {
         let Job { number, repository, name, .. } = self.job();
-        let kind = match self.job().what() {
+        let kind = match &self.job().work {
             Work::Backup(_) => "backup",
             Work::Restore(_) => "restore",
-            Work::Edit(work) if work.edit() == Edit::Undelete => "undelete",
+            Work::Edit(work) if work.edit == Edit::Undelete => "undelete",
             Work::Edit(_) => "delete",
             Work::Check(work) if work.is_whole => "verify",
             Work::Check(_) => "check",
             Work::Follow(_) => "follow",
-            Work::Promote(_) => "promotion",
+            Work::Promote => "promotion",
         };
         self.worker.machine.log(&format!("job {number} ({kind} of {name}, {repository}) {text}"));
     }
@@ -171,7 +170,7 @@ impl<'a> Attempt<'a> {
     }
 
     pub(crate) fn end(&self, outcome: Outcome, problem: String) -> Finish {
-        let ((job, epoch), end) = (self.hold(), End { outcome: outcome.into(), ..End::default() });
+        let ((job, epoch), end) = (self.hold(), End { outcome, ..End::default() });
         let progress = Some(Progress { seconds_left: None, ..self.progress_now() });
         Finish { job, epoch: Some(epoch), end, problem, progress, ..Finish::default() }
     }

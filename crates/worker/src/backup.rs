@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::show::show_size;
+use ballast_cluster::SnapshotContent;
 use ballast_cluster::backups::calendar::time_zone;
 use ballast_cluster::backups::protocol::{Assignment, Cut};
 use ballast_cluster::backups::{BackupWork, Finish, Outcome};
@@ -72,8 +73,12 @@ fn request(attempt: &Attempt<'_>, work: &BackupWork, cut: &Cut) -> Request {
     let job = attempt.job();
     let origin = Origin {
         job: job.id.uuid(),
-        snapshot: work.snapshot.unwrap_or_default().uuid(),
-        content: cut.content.clone().map(|content| content.fs_type.unwrap_or_default()),
+        snapshot: work.snapshot.unwrap_or_default().0,
+        content: match &cut.content {
+            SnapshotContent::Blank => None,
+            SnapshotContent::Raw => Some(String::new()),
+            SnapshotContent::Filesystem(fs_type) => Some(fs_type.clone()),
+        },
         is_encrypted: cut.is_encrypted,
         schedule: work.schedule.clone(),
         claim: cut.claim.clone(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ballast_block::SnapshotId;
 use ballast_block::show::show_size;
 use ballast_cluster::backups::{CheckWork, Edit, EditWork, Finish, Found, Outcome};
 use ballast_repository::{Backup, Damage, Writer, checks, verify};
@@ -16,11 +17,11 @@ pub(crate) async fn edit(attempt: &Attempt<'_>, work: &EditWork) -> Result<Finis
         backup
             .origin
             .as_ref()
-            .is_some_and(|origin| work.snapshots.contains(&origin.snapshot.into()))
+            .is_some_and(|origin| work.snapshots.contains(&SnapshotId(origin.snapshot)))
     };
     let named = Vec::from_iter(writer.catalog().backups.iter().filter(is_named).map(id_of));
     for id in work.backups.iter().chain(&named) {
-        match (work.edit(), find(writer.catalog(), *id).is_some()) {
+        match (work.edit, find(writer.catalog(), *id).is_some()) {
             (Edit::Undelete, true) => writer.undelete(id.number)?,
             (Edit::Undelete, false) => {
                 return Err(Stop::Never(format!("backup {} is gone for good", id.number)));

@@ -41,8 +41,8 @@ impl Worker {
             // The listener logs that the cluster does not answer.
             match self.link.call(None, Call::Offer(offer)).await {
                 Ok(answer) => match answer.assignment {
-                    Some(assignment) if assignment.job.work.is_some() => return *assignment,
-                    _ => takes = answer.yes && !takes,
+                    Some(assignment) => return *assignment,
+                    None => takes = answer.yes && !takes,
                 },
                 Err(_) => self.machine.sleep(PAUSE).await,
             }
@@ -52,13 +52,13 @@ impl Worker {
     async fn see_through(&self, attempt: &Attempt<'_>) {
         attempt.log("begins");
         let work = async {
-            match attempt.job().what() {
+            match &attempt.job().work {
                 Work::Backup(work) => backup::run(attempt, work).await,
                 Work::Restore(work) => restore::run(attempt, work).await,
                 Work::Edit(work) => edit::edit(attempt, work).await,
                 Work::Check(work) => edit::check(attempt, work).await,
                 Work::Follow(work) => standby::follow(attempt, work).await,
-                Work::Promote(_) => standby::promote(attempt).await,
+                Work::Promote => standby::promote(attempt).await,
             }
         };
         let reports = async {
@@ -84,9 +84,8 @@ impl Worker {
                 let Job { name, repository, series, .. } = attempt.job();
                 let problem = format!(
                     "{problem} now, which was promoted. Stop this volume's hosts, and run \
-                     `ballastctl volume follow {name} {repository}/{}`. To keep both, back it up \
-                     with --new-series",
-                    series.uuid()
+                     `ballastctl volume follow {name} {repository}/{series}`. To keep both, back it \
+                     up with --new-series"
                 );
                 Finish { is_taken_over: true, ..failed(problem) }
             }
@@ -101,7 +100,7 @@ impl Worker {
 }
 
 async fn finish_with(attempt: &Attempt<'_>, finish: Finish) {
-    let text = match finish.end.outcome() {
+    let text = match finish.end.outcome {
         Outcome::Done => "is done".to_owned(),
         Outcome::Damaged => format!("has found damage: {}", finish.problem),
         Outcome::Failed | Outcome::Cancelled => format!("has failed: {}", finish.problem),

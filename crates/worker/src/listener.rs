@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 
-use ballast_cluster::backups::Content;
+use ballast_block::SnapshotId;
+use ballast_cluster::SnapshotContent;
 use ballast_cluster::backups::protocol::{
     Call, Cut, ListedBackup, ListedSeries, Listen, Listing, Purpose, Question, Register,
 };
@@ -137,7 +138,7 @@ async fn answer(repository: &Repository, question: &Question) -> Result<Listing,
     let selector: Selector =
         question.text.parse().map_err(|hint: &str| SelectError::Unknown(hint.to_owned()))?;
     let words = Words { program: "ballastctl backup", repository: Some(&question.repository) };
-    if question.purpose() == Purpose::List {
+    if question.purpose == Purpose::List {
         return list(repository, question, &selector.name, words).await;
     }
     let id = names::one_series(repository, &selector.name, words).await?;
@@ -145,11 +146,11 @@ async fn answer(repository: &Repository, question: &Question) -> Result<Listing,
     let catalog = &newest.catalog;
     // It may have listed a later backup, or the one of that snapshot.
     let needs_newest = matches!(selector.which, Some(Which::Latest | Which::Snapshot(_)))
-        || question.purpose() == Purpose::Follow;
+        || question.purpose == Purpose::Follow;
     if let Some(damage) = newest.lost().filter(|_| needs_newest) {
         return Err(SelectError::CatalogLost(damage.clone()));
     }
-    let chosen = match question.purpose() {
+    let chosen = match question.purpose {
         Purpose::List | Purpose::Check => Vec::new(),
         Purpose::Follow if selector.which.is_some() => {
             let name = format!("{}/{}", question.repository, selector.name);
@@ -209,9 +210,11 @@ fn listed(id: SeriesId, newest: &Newest, is_chosen: impl Fn(&Backup) -> bool) ->
     let final_number = catalog.final_backup().map(|backup| backup.number);
     let backup = |(backup, state): (&Backup, State)| {
         let origin = backup.origin.clone().unwrap_or_default();
-        let content = origin
-            .content
-            .map(|name| Content { fs_type: Some(name).filter(|name| !name.is_empty()) });
+        let content = match origin.content {
+            None => SnapshotContent::Blank,
+            Some(fs_type) if fs_type.is_empty() => SnapshotContent::Raw,
+            Some(fs_type) => SnapshotContent::Filesystem(fs_type),
+        };
         let (time_ms, is_encrypted) = (backup.time_ms, origin.is_encrypted);
         let size_bytes = backup.blocks() * ballast_block::geometry::BLOCK_SIZE_U64;
         ListedBackup {
@@ -220,13 +223,13 @@ fn listed(id: SeriesId, newest: &Newest, is_chosen: impl Fn(&Backup) -> bool) ->
             added_bytes: backup.uploaded,
             state: state.to_string(),
             schedule: origin.schedule,
-            snapshot: backup.origin.as_ref().map(|origin| origin.snapshot.into()),
+            snapshot: backup.origin.as_ref().map(|origin| SnapshotId(origin.snapshot)),
             is_final: final_number == Some(backup.number),
         }
     };
     let (cluster, volume) = match catalog.owner {
         Owner::Images => (None, None),
-        Owner::Volume(cluster, volume) => (Some(cluster.0.into()), Some(volume.0.into())),
+        Owner::Volume(cluster, volume) => (Some(cluster), Some(volume)),
     };
     ListedSeries {
         id: id.0.into(),

@@ -144,7 +144,7 @@ fn check_unneeded(state: &ClusterState, volume: &Volume, snapshot: &Snapshot) ->
         return Ok(());
     };
     let next = state.backups.standby_job(volume.id).and_then(|job| job.follow()?.result);
-    if [standby.whole.map(|whole| whole.snapshot), next].contains(&Some(snapshot.id.0.into())) {
+    if [standby.whole.map(|whole| whole.snapshot), next].contains(&Some(snapshot.id)) {
         let (name, volume) = (snapshot.name.clone(), volume.name.clone());
         return Err(BackupError::SnapshotOfStandby { name, volume }.into());
     }

@@ -5,7 +5,7 @@
 //! members are ordinary snapshots, and it goes with the last of them.
 
 use ballast_block::limits::NAME_BYTES_MAX;
-use ballast_block::{Feature, Level, NodeId};
+use ballast_block::{Feature, Level, NodeId, VolumeId};
 use ballast_derive::Coded;
 use prost::Message;
 
@@ -15,7 +15,8 @@ use crate::error::Error;
 use crate::limits::GROUP_VOLUMES_MAX;
 pub use crate::model::snapshot_groups::*;
 use crate::model::{
-    ClusterState, Id, Listing, Seen, Snapshot, SnapshotPhase, Volume, check_snapshot_name, is_name,
+    AsId, ClusterState, Id, Listing, Seen, Snapshot, SnapshotPhase, Volume, check_snapshot_name,
+    is_name,
 };
 use crate::stored::{Stored, stored_as};
 
@@ -64,39 +65,39 @@ impl Apply for SnapshotGroupCommand {
     }
 }
 
-stored_as!(Begin, Confirm, Delete, NoteProblem);
+stored_as!(ConfirmedCut);
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Begin {
     /// Random, drawn anew for each attempt. The members' ids derive from it.
-    #[prost(message, required, tag = "1")]
+    #[stored(1, message)]
     pub id: Id,
-    #[prost(message, repeated, tag = "2")]
-    pub volumes: Vec<Id>,
-    #[prost(uint64, tag = "3")]
+    #[stored(2, message, repeated, with = AsId)]
+    pub volumes: Vec<VolumeId>,
+    #[stored(3, uint64)]
     pub at_ms: u64,
     /// See [`crate::CreateSnapshot::absent`].
-    #[prost(uint32, repeated, tag = "4")]
-    pub absent: Vec<u32>,
+    #[stored(4, uint32)]
+    pub absent: Vec<NodeId>,
     /// Jobs soon let their snapshots go, so pools may be fuller.
-    #[prost(bool, tag = "5")]
+    #[stored(5, bool)]
     pub is_for_backups: bool,
 }
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Confirm {
-    #[prost(message, required, tag = "1")]
+    #[stored(1, message)]
     pub id: Id,
-    #[prost(string, tag = "2")]
+    #[stored(2, string)]
     pub name: String,
     /// One for each member, in their order.
-    #[prost(message, repeated, tag = "3")]
+    #[stored(3, message)]
     pub cuts: Vec<ConfirmedCut>,
     /// The schedule that owes it. If that makes backups, nothing is listed.
-    #[prost(message, optional, tag = "4")]
+    #[stored(4, message)]
     pub schedule: Option<Seen>,
     /// See [`crate::requests`].
-    #[prost(message, optional, tag = "5")]
+    #[stored(5, message)]
     pub request: Option<Id>,
 }
 
@@ -112,20 +113,20 @@ pub struct ConfirmedCut {
     pub at_ms: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Delete {
-    #[prost(message, required, tag = "1")]
+    #[stored(1, message)]
     pub id: Id,
     /// Ends the leases of the members' readers.
-    #[prost(bool, tag = "2")]
+    #[stored(2, bool)]
     pub force: bool,
 }
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct NoteProblem {
-    #[prost(message, required, tag = "1")]
+    #[stored(1, message)]
     pub schedule: Seen,
-    #[prost(string, tag = "2")]
+    #[stored(2, string)]
     pub problem: String,
 }
 
@@ -141,9 +142,9 @@ pub fn check_count(volumes: usize) -> Result<(), Error> {
 /// any host wait.
 pub fn draft(state: &ClusterState, begin: &Begin) -> Result<Vec<Snapshot>, Error> {
     check_count(begin.volumes.len())?;
-    let absent = Vec::from_iter(begin.absent.iter().copied().map(NodeId));
+
     let mut members: Vec<Snapshot> = Vec::new();
-    for volume in begin.volumes.iter().map(|id| id.volume()) {
+    for &volume in &begin.volumes {
         let random = begin.id.derive(&volume.to_string()).snapshot();
         let hidden = state.draft_snapshot(volume, random, begin.at_ms)?;
         if members.iter().any(|member| member.volume == volume) {
@@ -151,8 +152,8 @@ pub fn draft(state: &ClusterState, begin: &Begin) -> Result<Vec<Snapshot>, Error
             return Err(SnapshotGroupError::VolumeTwiceInGroup(name).into());
         }
         match begin.is_for_backups {
-            true => jobs::check_room(state, volume, &absent)?,
-            false => state.check_fills(volume, &absent)?,
+            true => jobs::check_room(state, volume, &begin.absent)?,
+            false => state.check_fills(volume, &begin.absent)?,
         }
         members.push(Snapshot { group: Some(begin.id), ..hidden });
     }
@@ -166,7 +167,7 @@ fn begin(state: &mut ClusterState, begin: &Begin) -> Result<bool, Error> {
     }
     let mut members = Vec::new();
     for snapshot in draft(state, begin)? {
-        members.push(Member { volume: snapshot.volume.0.into(), snapshot: snapshot.id.0.into() });
+        members.push(Member { volume: snapshot.volume, snapshot: snapshot.id });
         state.ask_group(snapshot);
     }
     let (id, created_at_ms, revision) = (begin.id, begin.at_ms, state.revision);

@@ -1,5 +1,3 @@
-//! What the state knows of backups. Stored as declared: see `crate::stored`.
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -7,7 +5,7 @@ use ballast_block::limits::NAME_BYTES_MAX;
 use ballast_block::show::show_size;
 use ballast_block::{ClusterId, NodeId, PoolId, SnapshotId, VolumeId};
 use ballast_derive::Coded;
-use prost::{Enumeration, Message, Oneof};
+use prost::{Enumeration, Message};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
@@ -19,7 +17,7 @@ use crate::limits::{
     VOLUME_SCHEDULES_MAX,
 };
 use crate::shared::{Shared, SharedMap};
-use crate::stored::{StateProblem, Stored, stored_as};
+use crate::stored::{Form, Record, StateProblem, Stored, encoded_len, stored_as};
 
 const PREFIX: &str = "backup:";
 
@@ -27,7 +25,12 @@ const PREFIX: &str = "backup:";
 /// an older one count as whole again.
 const SCHEDULE_GAPS_MAX: usize = 64;
 
-stored_as!(Id, Job, VolumeBackups);
+stored_as!(Id);
+
+// Workers send these numbers. One that only newer versions know counts as the first variant.
+stored_as!(Edit, Outcome => i32, |value| *value as i32, |number| {
+    Ok(Self::try_from(number).unwrap_or_default())
+});
 
 /// A UUID. As two numbers it can't have a wrong length.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
@@ -43,16 +46,8 @@ impl Id {
         Uuid::from_u64_pair(self.high, self.low)
     }
 
-    pub fn volume(self) -> VolumeId {
-        VolumeId(self.uuid())
-    }
-
     pub fn snapshot(self) -> SnapshotId {
         SnapshotId(self.uuid())
-    }
-
-    pub fn cluster(self) -> ClusterId {
-        ClusterId(self.uuid())
     }
 
     /// Another random id from this one, the same on every replica.
@@ -69,136 +64,168 @@ impl From<Uuid> for Id {
     }
 }
 
-/// A backup within its series.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct BackupId {
-    #[prost(uint32, tag = "1")]
-    pub number: u32,
-    /// Of the writer that finished it. A lost catalog gives the number out again, but not these.
-    #[prost(uint32, tag = "2")]
-    pub generation: u32,
-    #[prost(fixed64, tag = "3")]
-    pub generation_id: u64,
-}
-
-/// What a volume holds, if any use was declared.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct Content {
-    /// `None` for a raw device.
-    #[prost(string, optional, tag = "1")]
-    pub fs_type: Option<String>,
-}
-
-impl Content {
-    pub fn of(content: &SnapshotContent) -> Option<Self> {
-        match content {
-            SnapshotContent::Blank => None,
-            SnapshotContent::Raw => Some(Self { fs_type: None }),
-            SnapshotContent::Filesystem(fs_type) => Some(Self { fs_type: Some(fs_type.clone()) }),
-        }
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.uuid().fmt(f)
     }
 }
 
+/// Stores typed ids as an [`Id`] each, as backups and groups of snapshots do.
+pub(crate) struct AsId;
+
+macro_rules! as_id {
+    ($($type:ident),*) => {$(
+        impl Form<$type> for AsId {
+            type Record = Id;
+
+            fn store(id: &$type) -> Id {
+                id.0.into()
+            }
+
+            fn load(id: Id) -> Result<$type, StateProblem> {
+                Ok($type(id.uuid()))
+            }
+        }
+
+        impl Form<Option<$type>> for AsId {
+            type Record = Option<Id>;
+
+            fn store(id: &Option<$type>) -> Option<Id> {
+                id.map(|id| id.0.into())
+            }
+
+            fn load(id: Option<Id>) -> Result<Option<$type>, StateProblem> {
+                Ok(id.map(|id| $type(id.uuid())))
+            }
+        }
+
+        impl Form<Vec<$type>> for AsId {
+            type Record = Vec<Id>;
+
+            fn store(ids: &Vec<$type>) -> Vec<Id> {
+                ids.iter().map(|id| id.0.into()).collect()
+            }
+
+            fn load(ids: Vec<Id>) -> Result<Vec<$type>, StateProblem> {
+                Ok(ids.into_iter().map(|id| $type(id.uuid())).collect())
+            }
+        }
+    )*};
+}
+
+as_id!(ClusterId, SnapshotId, VolumeId);
+
+/// A backup within its series.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
+pub struct BackupId {
+    #[stored(1, uint32)]
+    pub number: u32,
+    /// Of the writer that finished it. A lost catalog gives the number out again, but not these.
+    #[stored(2, uint32)]
+    pub generation: u32,
+    #[stored(3, fixed64)]
+    pub generation_id: u64,
+}
+
 /// Work on one series, which a worker does.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub struct Job {
     /// Counts the cluster's jobs from 1.
-    #[prost(uint64, tag = "1")]
+    #[stored(1, uint64)]
     pub number: u64,
     /// Random, drawn by whoever asks, so that a repeated request finds it.
-    #[prost(message, required, tag = "2")]
+    #[stored(2, message)]
     pub id: Id,
-    #[prost(string, tag = "3")]
+    #[stored(3, string)]
     pub repository: String,
-    #[prost(message, required, tag = "4")]
+    #[stored(4, message)]
     pub series: Id,
     /// The volume that is backed up or restored, or whose series it is.
-    #[prost(message, optional, tag = "5")]
-    pub volume: Option<Id>,
+    #[stored(5, message, optional, with = AsId)]
+    pub volume: Option<VolumeId>,
     /// That volume's name, or else the series'.
-    #[prost(string, tag = "6")]
+    #[stored(6, string)]
     pub name: String,
-    /// Always present.
-    #[prost(oneof = "Work", tags = "7, 8, 9, 10, 18, 19")]
-    pub work: Option<Work>,
+    #[stored(7..=10, 18..=19)]
+    pub work: Work,
     /// Times are by the wall clock of the node that proposed. No data depends on them.
-    #[prost(uint64, tag = "11")]
+    #[stored(11, uint64)]
     pub asked_ms: u64,
-    #[prost(uint64, optional, tag = "12")]
+    #[stored(12, uint64)]
     pub begun_ms: Option<u64>,
     /// The last worker that took it, until that gives it up.
-    #[prost(message, optional, tag = "13")]
+    #[stored(13, message)]
     pub holder: Option<Holder>,
     /// The revision of the last word of a worker. Without one it may be taken at once.
-    #[prost(uint64, optional, tag = "14")]
+    #[stored(14, uint64)]
     pub heard_at: Option<u64>,
-    #[prost(message, required, tag = "15")]
+    #[stored(15, message)]
     pub progress: Progress,
     /// Why the last attempt has failed, or the job.
-    #[prost(string, tag = "16")]
+    #[stored(16, string)]
     pub problem: String,
-    #[prost(message, optional, tag = "17")]
+    #[stored(17, message)]
     pub end: Option<End>,
 }
 
-#[derive(Clone, PartialEq, Eq, Oneof)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub enum Work {
-    #[prost(message, tag = "7")]
+    #[stored(7, message)]
     Backup(BackupWork),
-    #[prost(message, tag = "8")]
+    #[stored(8, message)]
     Restore(RestoreWork),
-    #[prost(message, tag = "9")]
+    #[stored(9, message)]
     Edit(EditWork),
-    #[prost(message, tag = "10")]
+    #[stored(10, message)]
     Check(CheckWork),
-    #[prost(message, tag = "18")]
+    #[stored(18, message)]
     Follow(FollowWork),
-    #[prost(message, tag = "19")]
-    Promote(PromoteWork),
+    #[stored(19)]
+    Promote,
 }
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct BackupWork {
     /// A schedule's job gets one only when it is taken: until then it would just hold space.
-    #[prost(message, optional, tag = "1")]
-    pub snapshot: Option<Id>,
+    #[stored(1, message, optional, with = AsId)]
+    pub snapshot: Option<SnapshotId>,
     /// Empty if a user has asked.
-    #[prost(string, tag = "2")]
+    #[stored(2, string)]
     pub schedule: String,
     /// That of a [`NamedBackup`].
-    #[prost(string, optional, tag = "3")]
+    #[stored(3, string)]
     pub name: Option<String>,
     /// Its volume is demoted.
-    #[prost(bool, tag = "4")]
+    #[stored(4, bool)]
     pub is_final: bool,
 }
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct RestoreWork {
-    #[prost(message, required, tag = "1")]
+    #[stored(1, message)]
     pub backup: BackupId,
-    #[prost(message, optional, tag = "2")]
-    pub content: Option<Content>,
-    #[prost(bool, tag = "3")]
+    #[stored(2, message, optional)]
+    pub content: SnapshotContent,
+    #[stored(3, bool)]
     pub skips_damaged: bool,
     /// For a test: the snapshot that the result must equal. The volume is deleted afterwards.
-    #[prost(message, optional, tag = "4")]
-    pub tested_by: Option<Id>,
+    #[stored(4, message, optional, with = AsId)]
+    pub tested_by: Option<SnapshotId>,
     /// A recovery has lost how it went on, so no worker gets it. The volume's own log will tell.
-    #[prost(bool, tag = "5")]
+    #[stored(5, bool)]
     pub is_in_doubt: bool,
 }
 
 /// Deletes backups, or brings them back.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct EditWork {
-    #[prost(message, repeated, tag = "1")]
+    #[stored(1, message)]
     pub backups: Vec<BackupId>,
-    #[prost(enumeration = "Edit", tag = "2")]
-    pub edit: i32,
+    #[stored(2, enumeration)]
+    pub edit: Edit,
     /// Also the backups of these snapshots, if there are any.
-    #[prost(message, repeated, tag = "3")]
-    pub snapshots: Vec<Id>,
+    #[stored(3, message, repeated, with = AsId)]
+    pub snapshots: Vec<SnapshotId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -209,63 +236,63 @@ pub enum Edit {
     DeleteAtOnce = 2,
 }
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct CheckWork {
     /// Otherwise only the packs whose turn it is.
-    #[prost(bool, tag = "1")]
+    #[stored(1, bool)]
     pub is_whole: bool,
     /// A restore test has found other bytes than the snapshot's, so the backups are marked.
-    #[prost(bool, tag = "2")]
+    #[stored(2, bool)]
     pub doubts: bool,
 }
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Holder {
-    #[prost(string, tag = "1")]
+    #[stored(1, string)]
     pub worker: String,
     /// The revision that gave it the job. For a restore also the epoch of its lease.
-    #[prost(uint64, tag = "2")]
+    #[stored(2, uint64)]
     pub epoch: u64,
     /// Random, so that the node that proposed knows its own.
-    #[prost(fixed64, tag = "3")]
+    #[stored(3, fixed64)]
     pub ticket: u64,
 }
 
 /// How far a job is. All but the rate and the note count blocks.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Progress {
     /// All below this one are done. A restore goes on from here.
-    #[prost(uint64, tag = "1")]
+    #[stored(1, uint64)]
     pub position: u64,
-    #[prost(uint64, tag = "2")]
+    #[stored(2, uint64)]
     pub blocks: u64,
     /// Those of data among the done ones that were copied.
-    #[prost(uint64, tag = "3")]
+    #[stored(3, uint64)]
     pub copied: u64,
     /// Those among the done ones that could not be read.
-    #[prost(uint64, tag = "4")]
+    #[stored(4, uint64)]
     pub lost: u64,
-    #[prost(uint64, tag = "5")]
+    #[stored(5, uint64)]
     pub bytes_per_second: u64,
-    #[prost(uint64, optional, tag = "6")]
+    #[stored(6, uint64)]
     pub seconds_left: Option<u64>,
     /// Why everything is copied, or which blocks are lost.
-    #[prost(string, tag = "7")]
+    #[stored(7, string)]
     pub note: String,
     /// Hosts have held the backup back since the report before.
-    #[prost(bool, tag = "8")]
+    #[stored(8, bool)]
     pub gives_way: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
 pub struct End {
-    #[prost(enumeration = "Outcome", tag = "1")]
-    pub outcome: i32,
+    #[stored(1, enumeration)]
+    pub outcome: Outcome,
     /// `None` if no command with a time has ended it.
-    #[prost(uint64, optional, tag = "2")]
+    #[stored(2, uint64)]
     pub at_ms: Option<u64>,
     /// The backup that it has made.
-    #[prost(message, optional, tag = "3")]
+    #[stored(3, message)]
     pub backup: Option<BackupId>,
 }
 
@@ -280,181 +307,197 @@ pub enum Outcome {
 }
 
 /// What the cluster knows of one volume's backups.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct VolumeBackups {
     /// One for each repository.
-    #[prost(message, repeated, tag = "1")]
+    #[stored(1, message)]
     pub series: Vec<Series>,
     /// The job that fills it. Until that has ended, no host may have it.
-    #[prost(uint64, optional, tag = "2")]
+    #[stored(2, uint64)]
     pub restoring: Option<u64>,
     /// The backup that it was made from, as that was asked for.
-    #[prost(string, tag = "3")]
+    #[stored(3, string)]
     pub restored_from: String,
-    #[prost(uint32, tag = "4")]
+    #[stored(4, uint32)]
     pub restored_number: u32,
-    #[prost(message, optional, tag = "5")]
+    #[stored(5, message)]
     pub standby: Option<Standby>,
     /// The snapshot that a promotion rolls back to, and then deletes.
-    #[prost(message, optional, tag = "6")]
-    pub promoted_to: Option<Id>,
+    #[stored(6, message, optional, with = AsId)]
+    pub promoted_to: Option<SnapshotId>,
     /// The request that restored it, if that had an id.
-    #[prost(message, optional, tag = "7")]
+    #[stored(7, message)]
     pub request: Option<Id>,
 }
 
 /// A volume's backups in one repository.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Series {
-    #[prost(string, tag = "1")]
+    #[stored(1, string)]
     pub repository: String,
-    #[prost(message, required, tag = "2")]
+    #[stored(2, message)]
     pub id: Id,
     /// The next backup builds on this one.
-    #[prost(message, optional, tag = "3")]
+    #[stored(3, message)]
     pub last: Option<Last>,
-    #[prost(message, required, tag = "4")]
+    #[stored(4, message)]
     pub found: Found,
     /// When a job last ended that had read the catalog, or tried to.
-    #[prost(uint64, tag = "5")]
+    #[stored(5, uint64)]
     pub visited_ms: u64,
     /// Why the last backup has failed; empty if it has not.
-    #[prost(string, tag = "6")]
+    #[stored(6, string)]
     pub problem: String,
-    #[prost(message, optional, tag = "7")]
+    #[stored(7, message)]
     pub test: Option<RestoreTest>,
     /// The volume was promoted by force, so its next backup makes it the owner.
-    #[prost(bool, tag = "8")]
+    #[stored(8, bool)]
     pub takes_over: bool,
     /// Its last backup has found another owner.
-    #[prost(bool, tag = "9")]
+    #[stored(9, bool)]
     pub is_taken_over: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Last {
-    #[prost(message, required, tag = "1")]
+    #[stored(1, message)]
     pub backup: BackupId,
     /// Its snapshot, of which the volume keeps a bookmark.
-    #[prost(message, required, tag = "2")]
+    #[stored(2, message)]
     pub snapshot: Id,
 }
 
 /// What a worker has found in a series' catalog.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Found {
     /// The cut of the newest backup that is whole and not deleted.
-    #[prost(uint64, optional, tag = "1")]
+    #[stored(1, uint64)]
     pub good_ms: Option<u64>,
     /// How many that are not deleted may have damage.
-    #[prost(uint32, tag = "2")]
+    #[stored(2, uint32)]
     pub damaged: u32,
 }
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct RestoreTest {
-    #[prost(uint64, tag = "1")]
+    #[stored(1, uint64)]
     pub at_ms: u64,
-    #[prost(uint64, tag = "2")]
+    #[stored(2, uint64)]
     pub seconds: u64,
     /// Empty if it has passed.
-    #[prost(string, tag = "3")]
+    #[stored(3, string)]
     pub problem: String,
 }
 
 /// Snapshots or backups at set times.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Schedule {
-    #[prost(string, tag = "1")]
+    #[stored(1, string)]
     pub name: String,
-    #[prost(string, tag = "2")]
+    #[stored(2, string)]
     pub cron: String,
-    #[prost(string, tag = "3")]
+    #[stored(3, string)]
     pub zone: String,
     /// `None` for snapshots.
-    #[prost(string, optional, tag = "4")]
+    #[stored(4, string)]
     pub repository: Option<String>,
-    #[prost(message, required, tag = "5")]
+    #[stored(5, message)]
     pub keep: Keep,
     /// Otherwise it is for the volumes whose profile names it.
-    #[prost(bool, tag = "6")]
+    #[stored(6, bool)]
     pub is_for_all: bool,
     /// The time between two restore tests of a volume.
-    #[prost(uint64, optional, tag = "7")]
+    #[stored(7, uint64)]
     pub test_seconds: Option<u64>,
-    #[prost(uint64, tag = "8")]
+    #[stored(8, uint64)]
     pub created_ms: u64,
     /// Its times up to this one are done.
-    #[prost(uint64, tag = "9")]
+    #[stored(9, uint64)]
     pub done_ms: u64,
     /// The revision of its last run or change.
-    #[prost(uint64, tag = "10")]
+    #[stored(10, uint64)]
     pub revision: u64,
     /// Which volume its last run left out, and why.
-    #[prost(string, tag = "11")]
+    #[stored(11, string)]
     pub problem: String,
     /// Present if it cuts its volumes as one group.
-    #[prost(message, optional, tag = "30")]
+    #[stored(30, message)]
     pub together: Option<Together>,
 }
 
 /// A schedule as the sender saw it. A command that comes late does nothing.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Seen {
-    #[prost(string, tag = "1")]
+    #[stored(1, string)]
     pub name: String,
-    #[prost(uint64, tag = "2")]
+    #[stored(2, uint64)]
     pub revision: u64,
 }
 
 /// How many to keep: the last ones, and the newest of each of the last periods that have one.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Keep {
-    #[prost(uint32, tag = "1")]
+    #[stored(1, uint32)]
     pub last: u32,
-    #[prost(uint32, tag = "2")]
+    #[stored(2, uint32)]
     pub hourly: u32,
-    #[prost(uint32, tag = "3")]
+    #[stored(3, uint32)]
     pub daily: u32,
-    #[prost(uint32, tag = "4")]
+    #[stored(4, uint32)]
     pub weekly: u32,
-    #[prost(uint32, tag = "5")]
+    #[stored(5, uint32)]
     pub monthly: u32,
-    #[prost(uint32, tag = "6")]
+    #[stored(6, uint32)]
     pub yearly: u32,
 }
 
 impl Job {
-    pub fn what(&self) -> &Work {
-        self.work.as_ref().expect("decoding has checked it")
+    /// A job that is not numbered yet, and has no series and no volume.
+    pub fn new(id: Id, repository: String, work: Work, asked_ms: u64) -> Self {
+        Self {
+            number: 0,
+            id,
+            repository,
+            series: Id::default(),
+            volume: None,
+            name: String::new(),
+            work,
+            asked_ms,
+            begun_ms: None,
+            holder: None,
+            heard_at: None,
+            progress: Progress::default(),
+            problem: String::new(),
+            end: None,
+        }
     }
 
     pub fn restore(&self) -> Option<&RestoreWork> {
-        if let Work::Restore(work) = self.what() { Some(work) } else { None }
+        if let Work::Restore(work) = &self.work { Some(work) } else { None }
     }
 
     pub fn follow(&self) -> Option<&FollowWork> {
-        if let Work::Follow(work) = self.what() { Some(work) } else { None }
+        if let Work::Follow(work) = &self.work { Some(work) } else { None }
     }
 
     /// Whether it writes to its volume. Such a job only reads the series, and waits for no other.
     pub fn fills(&self) -> bool {
-        matches!(self.what(), Work::Restore(_) | Work::Follow(_))
+        matches!(self.work, Work::Restore(_) | Work::Follow(_))
     }
 
     /// Whether an application may be down until it has ended, or a standby falls behind.
     pub fn is_urgent(&self) -> bool {
-        match self.what() {
+        match &self.work {
             Work::Backup(work) => work.is_final,
             Work::Restore(work) => work.tested_by.is_none(),
-            Work::Follow(_) | Work::Promote(_) => true,
+            Work::Follow(_) | Work::Promote => true,
             Work::Edit(_) | Work::Check(_) => false,
         }
     }
 
     /// Whether a worker can do it without a change of the repository.
     pub fn can_be_read_only(&self) -> bool {
-        self.fills() || matches!(self.what(), Work::Check(CheckWork { is_whole: true, .. }))
+        self.fills() || matches!(&self.work, Work::Check(CheckWork { is_whole: true, .. }))
     }
 
     /// Whether it is for a worker that has `repositories`, and may only read some of them.
@@ -465,11 +508,11 @@ impl Job {
 
     /// The snapshot that stays until it has ended.
     pub fn snapshot(&self) -> Option<SnapshotId> {
-        match self.what() {
-            Work::Backup(work) => work.snapshot.map(Id::snapshot),
-            Work::Restore(work) => work.tested_by.map(Id::snapshot),
-            Work::Follow(work) => work.base.map(|base| base.snapshot.snapshot()),
-            Work::Edit(_) | Work::Check(_) | Work::Promote(_) => None,
+        match &self.work {
+            Work::Backup(work) => work.snapshot,
+            Work::Restore(work) => work.tested_by,
+            Work::Follow(work) => work.base.map(|base| base.snapshot),
+            Work::Edit(_) | Work::Check(_) | Work::Promote => None,
         }
     }
 
@@ -486,11 +529,11 @@ impl VolumeBackups {
 }
 
 /// All that the cluster learns of one: no address, and no secret.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Repository {
-    #[prost(string, tag = "1")]
+    #[stored(1, string)]
     pub name: String,
-    #[prost(message, required, tag = "2")]
+    #[stored(2, message)]
     pub id: Id,
 }
 
@@ -511,20 +554,21 @@ pub struct Backups {
 }
 
 /// The stored form of [`Backups`].
-#[derive(Clone, PartialEq, Message)]
-pub struct BackupsRecord {
+#[derive(PartialEq, Message)]
+#[prost(skip_debug)]
+pub(crate) struct BackupsRecord {
     #[prost(message, repeated, tag = "1")]
-    repositories: Vec<Repository>,
+    repositories: Vec<Record<Repository>>,
     #[prost(message, repeated, tag = "2")]
-    schedules: Vec<Schedule>,
+    schedules: Vec<Record<Schedule>>,
     #[prost(message, repeated, tag = "3")]
-    jobs: Vec<Job>,
+    jobs: Vec<Record<Job>>,
     #[prost(uint64, tag = "4")]
     last_job: u64,
     #[prost(message, repeated, tag = "5")]
-    named: Vec<NamedBackup>,
+    named: Vec<Record<NamedBackup>>,
     #[prost(message, repeated, tag = "6")]
-    orphans: Vec<Orphan>,
+    orphans: Vec<Record<Orphan>>,
 }
 
 impl Backups {
@@ -576,10 +620,10 @@ impl Backups {
         /// Tags and lengths around one record.
         const FRAME_BYTES: usize = 8;
         let names = self.repositories.keys().map(|name| name.len() + 4 * FRAME_BYTES);
-        let jobs = self.jobs().map(Message::encoded_len);
-        let jobs = jobs.chain(self.named.values().map(Message::encoded_len));
-        let jobs = jobs.chain(self.orphans.values().map(Message::encoded_len));
-        let all = names.chain(jobs).chain(self.schedules.values().map(Message::encoded_len));
+        let jobs = self.jobs().map(encoded_len);
+        let jobs = jobs.chain(self.named.values().map(encoded_len));
+        let jobs = jobs.chain(self.orphans.values().map(encoded_len));
+        let all = names.chain(jobs).chain(self.schedules.values().map(encoded_len));
         3 * FRAME_BYTES + all.map(|bytes| bytes + FRAME_BYTES).sum::<usize>()
     }
 
@@ -592,8 +636,8 @@ impl Backups {
 
     /// The open job that updates or promotes a standby. It has at most one.
     pub fn standby_job(&self, volume: VolumeId) -> Option<&Job> {
-        let is_its = |job: &&Job| matches!(job.what(), Work::Follow(_) | Work::Promote(_));
-        self.open().filter(is_its).find(|job| job.volume == Some(volume.0.into()))
+        let is_its = |job: &&Job| matches!(job.work, Work::Follow(_) | Work::Promote);
+        self.open().filter(is_its).find(|job| job.volume == Some(volume))
     }
 }
 
@@ -601,36 +645,36 @@ impl Stored for Backups {
     type Record = BackupsRecord;
 
     fn store(&self) -> BackupsRecord {
-        let repository = |(name, id): (&String, &Id)| Repository { name: name.clone(), id: *id };
+        let repository =
+            |(name, &id): (&String, &Id)| Repository { name: name.clone(), id }.store();
         BackupsRecord {
             repositories: self.repositories.iter().map(repository).collect(),
-            schedules: self.schedules.values().cloned().collect(),
-            jobs: self.jobs().cloned().collect(),
+            schedules: self.schedules.values().map(Stored::store).collect(),
+            jobs: self.jobs().map(Stored::store).collect(),
             last_job: self.last_job,
-            named: self.named.values().cloned().collect(),
-            orphans: self.orphans.values().cloned().collect(),
+            named: self.named.values().map(Stored::store).collect(),
+            orphans: self.orphans.values().map(Stored::store).collect(),
         }
     }
 
     fn load(record: BackupsRecord) -> Result<Self, StateProblem> {
         let mut backups = Self { last_job: record.last_job, ..Self::default() };
-        backups.repositories.extend(
-            record.repositories.into_iter().map(|repository| (repository.name, repository.id)),
-        );
-        backups
-            .schedules
-            .extend(record.schedules.into_iter().map(|schedule| (schedule.name.clone(), schedule)));
-        for named in record.named {
+        for Repository { name, id } in Vec::load(record.repositories)? {
+            backups.repositories.insert(name, id);
+        }
+        for schedule in Vec::<Schedule>::load(record.schedules)? {
+            backups.schedules.insert(schedule.name.clone(), schedule);
+        }
+        for named in Vec::<NamedBackup>::load(record.named)? {
             backups.named.insert(named.name.clone(), named);
         }
-        for orphan in record.orphans {
+        for orphan in Vec::<Orphan>::load(record.orphans)? {
             backups.orphans.insert(orphan.key(), orphan);
         }
-        for job in record.jobs {
-            match (&job.work, job.end) {
-                (None, _) => return Err(StateProblem::UnknownNumber),
-                (_, None) => drop(backups.open.insert(job.number, job)),
-                (_, Some(_)) => backups.ended.push(job),
+        for job in Vec::<Job>::load(record.jobs)? {
+            match job.end {
+                None => drop(backups.open.insert(job.number, job)),
+                Some(_) => backups.ended.push(job),
             }
         }
         Ok(backups)
@@ -638,15 +682,15 @@ impl Stored for Backups {
 }
 
 /// Names one backup in every cluster that has its repository.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Handle {
-    #[prost(message, required, tag = "1")]
+    #[stored(1, message)]
     pub repository: Id,
-    #[prost(message, required, tag = "2")]
+    #[stored(2, message)]
     pub series: Id,
     /// Unlike the backup's number, it is known from the start.
-    #[prost(message, required, tag = "3")]
-    pub snapshot: Id,
+    #[stored(3, message, with = AsId)]
+    pub snapshot: SnapshotId,
 }
 
 impl Handle {
@@ -654,54 +698,53 @@ impl Handle {
     pub fn parse(text: &str) -> Option<Self> {
         let mut ids = text.strip_prefix(PREFIX)?.split(':').map(Uuid::try_parse);
         let mut next = || Some(Id::from(ids.next()?.ok()?));
-        let handle = Self { repository: next()?, series: next()?, snapshot: next()? };
+        let handle = Self { repository: next()?, series: next()?, snapshot: next()?.snapshot() };
         ids.next().is_none().then_some(handle)
     }
 }
 
 impl fmt::Display for Handle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [repository, series, snapshot] =
-            [self.repository, self.series, self.snapshot].map(Id::uuid);
+        let Self { repository, series, snapshot } = self;
         write!(f, "{PREFIX}{repository}:{series}:{snapshot}")
     }
 }
 
-/// What the cluster keeps of one. Stored as declared: see `crate::stored`.
-#[derive(Clone, PartialEq, Eq, Message)]
+/// What the cluster keeps of one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct NamedBackup {
-    #[prost(string, tag = "1")]
+    #[stored(1, string)]
     pub name: String,
-    #[prost(message, required, tag = "2")]
+    #[stored(2, message)]
     pub handle: Handle,
-    #[prost(message, required, tag = "3")]
-    pub volume: Id,
-    #[prost(uint64, tag = "4")]
+    #[stored(3, message, with = AsId)]
+    pub volume: VolumeId,
+    #[stored(4, uint64)]
     pub job: u64,
     /// This and the rest are set when the job ends.
-    #[prost(enumeration = "Outcome", optional, tag = "5")]
-    pub outcome: Option<i32>,
-    #[prost(string, tag = "6")]
+    #[stored(5, enumeration)]
+    pub outcome: Option<Outcome>,
+    #[stored(6, string)]
     pub problem: String,
-    #[prost(uint64, tag = "7")]
+    #[stored(7, uint64)]
     pub time_ms: u64,
-    #[prost(uint64, tag = "8")]
+    #[stored(8, uint64)]
     pub size_bytes: u64,
     /// A worker has had the job, so the repository may have the backup.
-    #[prost(bool, tag = "9")]
+    #[stored(9, bool)]
     pub was_begun: bool,
 }
 
-/// Such a series. Stored as declared: see `crate::stored`.
-#[derive(Clone, PartialEq, Eq, Message)]
+/// Such a series.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Orphan {
     /// The volume that has made it.
-    #[prost(message, required, tag = "1")]
-    pub volume: Id,
-    #[prost(string, tag = "2")]
+    #[stored(1, message, with = AsId)]
+    pub volume: VolumeId,
+    #[stored(2, string)]
     pub name: String,
     /// What was last found in it.
-    #[prost(message, required, tag = "3")]
+    #[stored(3, message)]
     pub series: Series,
 }
 
@@ -711,35 +754,35 @@ impl Orphan {
     }
 }
 
-/// What such a schedule remembers of its runs. Stored as declared: see `crate::stored`.
-#[derive(Clone, PartialEq, Eq, Message)]
+/// What such a schedule remembers of its runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Together {
     /// It has run, and the group is not taken yet.
-    #[prost(bool, tag = "1")]
+    #[stored(1, bool)]
     pub is_owed: bool,
     /// The time of the last group that it has asked backups of.
-    #[prost(uint64, tag = "2")]
+    #[stored(2, uint64)]
     pub(crate) last_ms: u64,
     /// How many of those are not made.
-    #[prost(uint32, tag = "3")]
+    #[stored(3, uint32)]
     pub(crate) missing: u32,
     /// The earlier groups that lack a backup, oldest first.
-    #[prost(message, repeated, tag = "4")]
+    #[stored(4, message)]
     pub(crate) gaps: Vec<Gap>,
     /// No whole group lies between the last gap and the last group.
-    #[prost(bool, tag = "5")]
+    #[stored(5, bool)]
     pub(crate) follows_gap: bool,
     /// The volumes that it has backed up, unless it is for all. A `set` forgets those gone.
-    #[prost(message, repeated, tag = "6")]
-    pub(crate) members: Vec<Id>,
+    #[stored(6, message, repeated, with = AsId)]
+    pub(crate) members: Vec<VolumeId>,
 }
 
 /// The times of groups, one after the other, that each lack a backup. Both ends belong to it.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Gap {
-    #[prost(uint64, tag = "1")]
+    #[stored(1, uint64)]
     pub(crate) from_ms: u64,
-    #[prost(uint64, tag = "2")]
+    #[stored(2, uint64)]
     pub(crate) to_ms: u64,
 }
 
@@ -789,79 +832,75 @@ impl Schedule {
 }
 
 /// A volume that no host may have, because another may be adding to its series.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Standby {
     /// That of the series.
-    #[prost(string, tag = "1")]
+    #[stored(1, string)]
     pub repository: String,
     /// It keeps what it holds, and follows nothing. The other fields are then unused.
-    #[prost(bool, tag = "2")]
+    #[stored(2, bool)]
     pub is_demoted: bool,
     /// What clones and a promotion get. `None` until its first backup is written.
-    #[prost(message, optional, tag = "3")]
+    #[stored(3, message)]
     pub whole: Option<Whole>,
     /// The backups of which the head may have a part, because their jobs have not ended well.
-    #[prost(message, repeated, tag = "4")]
+    #[stored(4, message)]
     pub begun: Vec<BackupId>,
     /// A recovery may have lost its promotion, so nothing is written over it.
-    #[prost(bool, tag = "5")]
+    #[stored(5, bool)]
     pub is_in_doubt: bool,
     /// Why it may lack the newest backup; else empty.
-    #[prost(string, tag = "6")]
+    #[stored(6, string)]
     pub problem: String,
     /// With older data it is behind.
-    #[prost(uint64, tag = "7")]
+    #[stored(7, uint64)]
     pub max_age_seconds: u64,
 }
 
 /// The last snapshot of a standby that is of one moment.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Whole {
-    #[prost(message, required, tag = "1")]
-    pub snapshot: Id,
+    #[stored(1, message, with = AsId)]
+    pub snapshot: SnapshotId,
     /// That moment.
-    #[prost(uint64, tag = "2")]
+    #[stored(2, uint64)]
     pub time_ms: u64,
     /// It is what the volume held when it began to follow, and stays until its user deletes it.
     /// Otherwise it is the series' `last` backup.
-    #[prost(bool, tag = "3")]
+    #[stored(3, bool)]
     pub is_kept: bool,
 }
 
 /// Makes a standby equal to a backup.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct FollowWork {
-    #[prost(message, required, tag = "1")]
+    #[stored(1, message)]
     pub backup: BackupId,
     /// This and the next two are the backup's.
-    #[prost(uint64, tag = "2")]
+    #[stored(2, uint64)]
     pub time_ms: u64,
-    #[prost(uint64, tag = "3")]
+    #[stored(3, uint64)]
     pub size_bytes: u64,
-    #[prost(message, optional, tag = "4")]
-    pub content: Option<Content>,
+    #[stored(4, message, optional)]
+    pub content: SnapshotContent,
     /// What the volume's leader has said of its group's recoveries. The job fails if that changes.
-    #[prost(uint64, tag = "5")]
+    #[stored(5, uint64)]
     pub recoveries: u64,
     /// Apply fills in the rest. What the job builds on; without it, everything is written.
-    #[prost(message, optional, tag = "6")]
+    #[stored(6, message)]
     pub base: Option<Whole>,
     /// See [`Standby::begun`].
-    #[prost(message, repeated, tag = "7")]
+    #[stored(7, message)]
     pub begun: Vec<BackupId>,
     /// The volume is new, so it reads as zeroes.
-    #[prost(bool, tag = "8")]
+    #[stored(8, bool)]
     pub is_first: bool,
-    #[prost(uint64, tag = "9")]
+    #[stored(9, uint64)]
     pub volume_bytes: u64,
     /// The snapshot of its result, once all is written.
-    #[prost(message, optional, tag = "10")]
-    pub result: Option<Id>,
+    #[stored(10, message, optional, with = AsId)]
+    pub result: Option<SnapshotId>,
 }
-
-/// Makes the volume its series' owner, if no other may still add to that.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct PromoteWork {}
 
 pub fn check_schedule_name(name: &str) -> Result<(), Error> {
     match is_name(name) && name.len() <= SCHEDULE_NAME_BYTES_MAX {
@@ -1034,7 +1073,8 @@ mod tests {
 
     #[test]
     fn a_handle_fits_into_an_id_of_csi_and_is_read_back() {
-        let [repository, series, snapshot] = [1, 2, 3].map(|number| Uuid::from_u128(number).into());
+        let [repository, series] = [1, 2].map(|number| Uuid::from_u128(number).into());
+        let snapshot = SnapshotId(Uuid::from_u128(3));
         let text = Handle { repository, series, snapshot }.to_string();
         assert_eq!(text.len(), 117);
         assert_eq!(Handle::parse(&text), Some(Handle { repository, series, snapshot }));

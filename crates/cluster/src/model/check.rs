@@ -230,7 +230,7 @@ pub(crate) fn check_jobs(state: &ClusterState) -> Result<(), StateProblem> {
     let restoring = |volume: &Volume| Some((volume.backups.as_ref()?.restoring?, volume.id));
     let of_volumes: BTreeSet<_> = state.volumes().filter_map(restoring).collect();
     let restores = state.backups.open().filter(|job| job.restore().is_some());
-    let of_jobs = restores.map(|job| (job.number, job.volume.unwrap_or_default().volume()));
+    let of_jobs = restores.map(|job| (job.number, job.volume.unwrap_or_default()));
     let is_counted = state.backups.jobs().all(|job| job.number <= state.backups.last_job);
     if is_counted && of_jobs.eq(of_volumes) && are_standbys_sound(state) {
         Ok(())
@@ -242,11 +242,10 @@ pub(crate) fn check_jobs(state: &ClusterState) -> Result<(), StateProblem> {
 /// Whether each standby has its series, and each of their jobs its standby.
 pub(crate) fn are_standbys_sound(state: &ClusterState) -> bool {
     let has_standby = |job: &Job| {
-        let volume =
-            job.volume.and_then(|id| state.volume(id.volume())).filter(|volume| volume.is_live());
-        match job.what() {
+        let volume = job.volume.and_then(|id| state.volume(id)).filter(|volume| volume.is_live());
+        match &job.work {
             Work::Follow(_) => volume.and_then(Volume::following).is_some(),
-            Work::Promote(_) => volume.and_then(Volume::standby).is_some(),
+            Work::Promote => volume.and_then(Volume::standby).is_some(),
             _ => true,
         }
     };

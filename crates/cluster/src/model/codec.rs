@@ -144,7 +144,7 @@ impl ClusterState {
             .filter(|&length| length >= limit)
     }
 
-    /// An upper bound of the length of [`ClusterState::encode`]. It allocates nothing.
+    /// An upper bound of the length of [`ClusterState::encode`].  It looks at no snapshot.
     pub fn length_at_most(&self) -> usize {
         STATE_BYTES
             + self.notices.length_at_most()

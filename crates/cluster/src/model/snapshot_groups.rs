@@ -1,43 +1,40 @@
-//! Groups of snapshots. Stored as declared: see `crate::stored`.
+use ballast_block::{SnapshotId, VolumeId};
 
-use ballast_block::VolumeId;
-use prost::Message;
-
-use super::{ClusterState, Id, Snapshot, Volume};
+use super::{AsId, ClusterState, Id, Snapshot, Volume};
 use crate::shared::SharedMap;
-use crate::stored::{StateProblem, Stored};
+use crate::stored::{Record, StateProblem, Stored};
 
 /// Snapshots of several volumes.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct SnapshotGroup {
-    #[prost(message, required, tag = "1")]
+    #[stored(1, message)]
     pub id: Id,
     /// Empty while it is pending: nobody has confirmed that its members are one cut.
-    #[prost(string, tag = "2")]
+    #[stored(2, string)]
     pub name: String,
     /// When all volumes held their writes, by the wall clock of the node that asked them.
-    #[prost(uint64, tag = "3")]
+    #[stored(3, uint64)]
     pub created_at_ms: u64,
     /// By volume. Those that were deleted stay here, so that a repeated request is recognised.
-    #[prost(message, repeated, tag = "4")]
+    #[stored(4, message)]
     pub members: Vec<Member>,
     /// The schedule that made it, and deletes it in time; else empty.
-    #[prost(string, tag = "5")]
+    #[stored(5, string)]
     pub schedule: String,
     /// The state's revision when it began. It orders groups, which no clock can.
-    #[prost(uint64, tag = "6")]
+    #[stored(6, uint64)]
     pub revision: u64,
     /// The request that made it, if that had an id.
-    #[prost(message, optional, tag = "7")]
+    #[stored(7, message)]
     pub request: Option<Id>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Member {
-    #[prost(message, required, tag = "1")]
-    pub volume: Id,
-    #[prost(message, required, tag = "2")]
-    pub snapshot: Id,
+    #[stored(1, message, with = AsId)]
+    pub volume: VolumeId,
+    #[stored(2, message, with = AsId)]
+    pub snapshot: SnapshotId,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -103,15 +100,15 @@ impl SnapshotGroups {
 }
 
 impl Stored for SnapshotGroups {
-    type Record = Vec<SnapshotGroup>;
+    type Record = Vec<Record<SnapshotGroup>>;
 
-    fn store(&self) -> Vec<SnapshotGroup> {
-        self.all().cloned().collect()
+    fn store(&self) -> Self::Record {
+        self.all().map(Stored::store).collect()
     }
 
-    fn load(records: Vec<SnapshotGroup>) -> Result<Self, StateProblem> {
+    fn load(records: Self::Record) -> Result<Self, StateProblem> {
         let mut groups = Self::default();
-        for group in records {
+        for group in Vec::<SnapshotGroup>::load(records)? {
             if groups.get(group.id).or(groups.by_name(&group.name)).is_some() {
                 return Err(StateProblem::Duplicate);
             }
@@ -127,13 +124,12 @@ impl SnapshotGroup {
         &'a self,
         state: &'a ClusterState,
     ) -> impl Iterator<Item = (&'a Volume, &'a Snapshot)> {
-        let known =
-            self.members.iter().filter_map(|member| state.snapshot(member.snapshot.snapshot()));
+        let known = self.members.iter().filter_map(|member| state.snapshot(member.snapshot));
         known.filter(|(_, snapshot)| snapshot.group == Some(self.id))
     }
 
     pub fn is_of(&self, volumes: &[VolumeId]) -> bool {
         volumes.len() == self.members.len()
-            && self.members.iter().all(|member| volumes.contains(&member.volume.volume()))
+            && self.members.iter().all(|member| volumes.contains(&member.volume))
     }
 }

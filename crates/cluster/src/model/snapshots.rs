@@ -4,11 +4,11 @@ use ballast_block::{DiskClass, Epoch, Feature, NodeId, PoolId, Sequence, Snapsho
 use ballast_derive::Coded;
 use prost::Message;
 
-use super::{Content, Id, Volume, class_in_words, exact, is_name, shortened_name};
+use super::{Id, Volume, class_in_words, exact, is_name, shortened_name};
 use crate::error::Error;
 use crate::limits::{SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX};
 use crate::shared::SharedMap;
-use crate::stored::{Form, Record, StateProblem, Stored, load_distinct, stored_as};
+use crate::stored::{Form, Record, StateProblem, Stored, load_distinct};
 
 /// The form of the state's volumes and of a volume's snapshots: `store` leaves them out, and only
 /// [`crate::ClusterState::encode`] adds them. So a reply does not grow with the number of
@@ -207,9 +207,29 @@ pub enum SnapshotContent {
     Raw,
 }
 
-stored_as!(SnapshotContent => Option<Content>, |content| Content::of(content), |record| {
-    Ok(record.map_or(Self::Blank, |content| content.fs_type.map_or(Self::Raw, Self::Filesystem)))
-});
+#[derive(PartialEq, Message)]
+pub(crate) struct ContentRecord {
+    /// `None` for a raw device.
+    #[prost(string, optional, tag = "1")]
+    fs_type: Option<String>,
+}
+
+impl Stored for SnapshotContent {
+    type Record = Option<ContentRecord>;
+
+    fn store(&self) -> Self::Record {
+        match self {
+            Self::Blank => None,
+            Self::Raw => Some(ContentRecord { fs_type: None }),
+            Self::Filesystem(fs_type) => Some(ContentRecord { fs_type: Some(fs_type.clone()) }),
+        }
+    }
+
+    fn load(record: Self::Record) -> Result<Self, StateProblem> {
+        Ok(record
+            .map_or(Self::Blank, |content| content.fs_type.map_or(Self::Raw, Self::Filesystem)))
+    }
+}
 
 /// A host's right to read a snapshot. It keeps the snapshot from being deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Stored)]

@@ -17,7 +17,9 @@ use super::{
 use crate::error::Error;
 use crate::limits::CLAIM_BYTES_MAX;
 use crate::shared::SharedMap;
-use crate::stored::{Form, Record, StateProblem, Stored, ZeroIsNone, load_distinct, stored_as};
+use crate::stored::{
+    Form, Record, StateProblem, Stored, ZeroIsNone, encoded_len, load_distinct, stored_as,
+};
 
 pub(crate) const NODE_ID_BYTES: usize = 8;
 
@@ -341,7 +343,7 @@ impl Volume {
 
     /// What clones and a promotion of a standby get, unless that is lost or not cut yet.
     pub fn whole_snapshot(&self) -> Option<&Snapshot> {
-        let snapshot = self.snapshots.get(self.following()?.whole?.snapshot.snapshot());
+        let snapshot = self.snapshots.get(self.following()?.whole?.snapshot);
         // One from before the first write can't be rolled back to.
         snapshot.filter(|snapshot| snapshot.is_readable() && snapshot.sequence > Sequence(0))
     }
@@ -442,7 +444,7 @@ pub(crate) fn volume_bytes(volume: &Volume) -> usize {
         + leases.sum::<usize>()
         + parts
         + encryption
-        + volume.backups.as_ref().map_or(0, |backups| FRAME_BYTES + backups.encoded_len())
+        + volume.backups.as_ref().map_or(0, |backups| FRAME_BYTES + encoded_len(backups))
         + profile_bytes(volume)
 }
 

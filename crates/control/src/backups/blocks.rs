@@ -47,7 +47,7 @@ pub(crate) fn last_of(state: &ClusterState, job: &Job) -> Option<Last> {
 }
 
 pub(crate) fn series_of<'a>(state: &'a ClusterState, job: &Job) -> Option<&'a Series> {
-    let all = state.volume(job.volume?.volume())?.series();
+    let all = state.volume(job.volume?)?.series();
     all.iter().find(|series| (&series.repository, series.id) == (&job.repository, job.series))
 }
 
@@ -65,7 +65,7 @@ fn volume_of(control: &Control, job: &Job, epoch: u64) -> Result<(Volume, Epoch)
     let volume = job
         .volume
         .filter(|_| job.fills())
-        .and_then(|volume| control.state().volume(volume.volume()).cloned());
+        .and_then(|volume| control.state().volume(volume).cloned());
     volume.zip(Epoch::new(epoch)).ok_or(BackupCallError::WorkerCallInvalid)
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ballast_cluster::backups::calendar::Due;
 use ballast_cluster::backups::{
-    Ask, BackupCommand, BackupWork, CheckWork, End, Finish, Job, Outcome, Work, orphans, schedules,
+    Ask, BackupCommand, BackupWork, CheckWork, Finish, Job, Outcome, Work, orphans, schedules,
     standby, together,
 };
 use ballast_cluster::snapshot_groups::{Delete, SnapshotGroupCommand};
@@ -128,34 +128,26 @@ fn idle_series(control: &Control) -> Vec<Command> {
         series.visited_ms.abs_diff(now_ms) >= IDLE_MS
             && !busy.contains(&(&series.repository, series.id))
     });
-    let check = idle.take(BACKUP_UPKEEP_COMMANDS_MAX).map(|(volume, name, series)| Job {
-        id: control.new_id(),
-        repository: series.repository.clone(),
-        series: series.id,
-        volume: Some(volume),
-        name: name.to_owned(),
-        work: Some(Work::Check(CheckWork { is_whole: false, doubts: false })),
-        asked_ms: now_ms,
-        ..Job::default()
+    let ask = idle.take(BACKUP_UPKEEP_COMMANDS_MAX).map(|(volume, name, series)| {
+        let work = Work::Check(CheckWork { is_whole: false, doubts: false });
+        let job = Job::new(control.new_id(), series.repository.clone(), work, now_ms);
+        let job = Job { series: series.id, volume: Some(volume), name: name.to_owned(), ..job };
+        Ask { job, absent: Vec::new(), begins_anew: false }
     });
-    check.map(|job| BackupCommand::Ask(Ask { job, ..Ask::default() }).into()).collect()
+    ask.map(|ask| BackupCommand::Ask(ask).into()).collect()
 }
 
 /// The other site goes on until one of these backups has succeeded, so none waits for a schedule.
 fn failed_takeovers(control: &Control) -> Vec<Command> {
     let state = control.state();
     let busy = BTreeSet::from_iter(state.backups().open().filter_map(|job| job.volume));
-    let idle = standby::takeovers(&state).filter(|(volume, _)| !busy.contains(&volume.id.0.into()));
+    let idle = standby::takeovers(&state).filter(|(volume, _)| !busy.contains(&volume.id));
     let ask = idle.take(BACKUP_UPKEEP_COMMANDS_MAX).map(|(volume, series)| {
-        let job = Job {
-            id: control.new_id(),
-            repository: series.repository.clone(),
-            volume: Some(volume.id.0.into()),
-            work: Some(Work::Backup(BackupWork::default())),
-            asked_ms: control.env.wall_ms(),
-            ..Job::default()
-        };
-        Ask { job, absent: super::absent(control), begins_anew: false }
+        let work = Work::Backup(BackupWork::default());
+        let job =
+            Job::new(control.new_id(), series.repository.clone(), work, control.env.wall_ms());
+        let job = Job { volume: Some(volume.id), ..job };
+        Ask { job, absent: control.absent(), begins_anew: false }
     });
     ask.map(|ask| BackupCommand::Ask(ask).into()).collect()
 }
@@ -167,7 +159,7 @@ async fn settled_doubt(control: &Control, turn: u64) -> Option<Command> {
         let is_in_doubt = |job: &&Job| job.restore().is_some_and(|restore| restore.is_in_doubt);
         let all = Vec::from_iter(state.backups().open().filter(is_in_doubt));
         let job = all[(turn as usize).checked_rem(all.len())?];
-        (job.clone(), state.volume(job.volume?.volume())?.clone())
+        (job.clone(), state.volume(job.volume?)?.clone())
     };
     let asked = timeout(&control.env, LEADER_MAX, control.groups.restore_state(&volume));
     let (outcome, problem) = match asked.await?.ok()?.is_restored {
@@ -178,7 +170,6 @@ async fn settled_doubt(control: &Control, turn: u64) -> Option<Command> {
         ),
         true => (Outcome::Done, ""),
     };
-    let end = End { outcome: outcome.into(), at_ms: Some(control.env.wall_ms()), backup: None };
-    let finish = Finish { job: job.number, end, problem: problem.to_owned(), ..Finish::default() };
+    let finish = Finish::new(job.number, outcome, Some(control.env.wall_ms()), problem);
     Some(BackupCommand::Finish(finish).into())
 }

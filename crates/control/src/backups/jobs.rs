@@ -7,7 +7,7 @@ use ballast_api::{rpc, v1 as api};
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_cluster::ClusterState;
 use ballast_cluster::backups::{
-    BackupCommand, BackupError, Edit, End, Finish, Job, Outcome, Progress, Work,
+    BackupCommand, BackupError, Edit, Finish, Job, Outcome, Progress, Work,
 };
 use ballast_secure::Role;
 
@@ -72,14 +72,8 @@ async fn await_job(control: &Control, number: u64, wait: Duration) -> Result<Job
 /// Ends a job, unless it has ended. A restore takes its volume with it.
 pub async fn cancel(control: &Control, number: u64) -> Result<Job> {
     await_job(control, number, Duration::ZERO).await?;
-    let end = End {
-        outcome: Outcome::Cancelled.into(),
-        at_ms: Some(control.env.wall_ms()),
-        backup: None,
-    };
-    control
-        .decide(BackupCommand::Finish(Finish { job: number, end, ..Finish::default() }).into())
-        .await?;
+    let finish = Finish::new(number, Outcome::Cancelled, Some(control.env.wall_ms()), "");
+    control.decide(BackupCommand::Finish(finish).into()).await?;
     await_job(control, number, Duration::ZERO).await
 }
 
@@ -121,7 +115,7 @@ fn no_worker(control: &Control, job: &Job) -> Option<String> {
 
 /// A restore's writes wait there as a host's do, which its worker can't tell from a slow node.
 fn full_pool(state: &ClusterState, job: &Job) -> Option<String> {
-    let volume = state.volume(job.volume.filter(|_| job.fills())?.volume())?;
+    let volume = state.volume(job.volume.filter(|_| job.fills())?)?;
     let mut pools =
         state.replicas_of(volume.part.group_id).filter_map(|replica| state.pool(replica.pool));
     let full = pools
@@ -140,19 +134,19 @@ fn note(progress: &Progress, state: api::JobState) -> String {
 }
 
 fn job(job: Job) -> api::Job {
-    let (kind, schedule, backup) = match job.what() {
+    let (kind, schedule, backup) = match &job.work {
         Work::Backup(work) => ("backup", work.schedule.clone(), job.end.and_then(|end| end.backup)),
         Work::Restore(work) if work.tested_by.is_some() => {
             ("restore-test", String::new(), Some(work.backup))
         }
         Work::Restore(work) => ("restore", String::new(), Some(work.backup)),
-        Work::Edit(work) if work.edit() == Edit::Undelete => ("undelete", String::new(), None),
+        Work::Edit(work) if work.edit == Edit::Undelete => ("undelete", String::new(), None),
         Work::Edit(_) => ("delete", String::new(), None),
         Work::Check(work) => (if work.is_whole { "verify" } else { "check" }, String::new(), None),
         Work::Follow(work) => ("follow", String::new(), Some(work.backup)),
-        Work::Promote(_) => ("promote", String::new(), None),
+        Work::Promote => ("promote", String::new(), None),
     };
-    let state = match job.end.map(|end| end.outcome()) {
+    let state = match job.end.map(|end| end.outcome) {
         None if job.holder.is_none() => api::JobState::Waiting,
         None => api::JobState::Running,
         Some(Outcome::Done) => api::JobState::Done,
@@ -182,7 +176,7 @@ fn job(job: Job) -> api::Job {
         problem: job.problem,
         note,
         backup: backup.map(|backup| backup.number),
-        series: job.series.uuid().to_string(),
+        series: job.series.to_string(),
     }
 }
 

@@ -128,7 +128,7 @@ impl Handler for rpc::ListRepositories {
     async fn run(cx: &Context, _: Self::Request) -> Result<Self::Response> {
         let one = |(name, id): (&String, &Id)| api::Repository {
             name: name.clone(),
-            id: id.uuid().to_string(),
+            id: id.to_string(),
             workers: workers_of(cx, name).into_iter().map(|(name, _)| name).collect(),
         };
         Ok(api::ListRepositoriesResponse {
@@ -184,16 +184,12 @@ async fn job_of_request(control: &Control, id: Id) -> Result<Option<Job>> {
 }
 
 async fn ask(control: &Control, job: Job, begins_anew: bool) -> Result<Job> {
-    let (id, job) = (job.id, Job { asked_ms: control.env.wall_ms(), ..job });
+    let id = job.id;
     control
-        .decide(BackupCommand::Ask(Ask { job, absent: absent(control), begins_anew }).into())
+        .decide(BackupCommand::Ask(Ask { job, absent: control.absent(), begins_anew }).into())
         .await?;
     let made = control.state().backups().job_of_request(id).cloned();
     made.ok_or(BackupCallError::JobNotHeard.into())
-}
-
-pub(crate) fn absent(control: &Control) -> Vec<u32> {
-    control.absent().into_iter().map(|node| node.0).collect()
 }
 
 /// Asks for a backup, and waits for its cut: the backup has every write that was acknowledged
@@ -213,14 +209,17 @@ pub async fn back_up(
                 NamedSource::Volume(name) => (control.find_volume(name)?.id, None),
                 NamedSource::Snapshot(name) => control
                     .find_snapshot(name)
-                    .map(|snapshot| (snapshot.volume, Some(snapshot.id.0.into())))?,
+                    .map(|snapshot| (snapshot.volume, Some(snapshot.id)))?,
             };
             control.check_state_room()?;
             if snapshot.is_none() {
                 control.before_snapshot(volume, CUT_MAX).await;
             }
-            let work = Some(Work::Backup(BackupWork { snapshot, ..BackupWork::default() }));
-            let job = Job { id, repository, volume: Some(volume.0.into()), work, ..Job::default() };
+            let work = Work::Backup(BackupWork { snapshot, ..BackupWork::default() });
+            let job = Job {
+                volume: Some(volume),
+                ..Job::new(id, repository, work, control.env.wall_ms())
+            };
             ask(control, job, begins_anew).await?
         }
     };
@@ -236,7 +235,7 @@ async fn until_cut(control: &Control, job: &Job) -> bool {
         snapshot
             .is_none_or(|(_, snapshot)| snapshot.phase != ballast_cluster::SnapshotPhase::Cutting)
     };
-    let volume = job.volume.unwrap_or_default().volume();
+    let volume = job.volume.unwrap_or_default();
     let is_cut_already = is_cut(&control.state());
     is_cut_already || control.until_snapshots(volume, CUT_MAX, is_cut).await
 }
@@ -261,7 +260,7 @@ pub async fn look_up(
         repository: name.clone(),
         repository_id: id,
         text: text.to_owned(),
-        purpose: purpose.into(),
+        purpose,
         after,
     };
     match control.workers.ask(&control.env, question).await? {
@@ -295,16 +294,9 @@ fn job_for(
     let has_it = |volume: &&Volume| {
         volume.own_series().any(|known| (&known.repository, known.id) == (&repository, series.id))
     };
-    let volume = state.volumes().find(has_it).map(|volume| volume.id.0.into());
-    Job {
-        id,
-        repository,
-        series: series.id,
-        volume,
-        name: series.name.clone(),
-        work: Some(work),
-        ..Job::default()
-    }
+    let volume = state.volumes().find(has_it).map(|volume| volume.id);
+    let job = Job::new(id, repository, work, control.env.wall_ms());
+    Job { series: series.id, volume, name: series.name.clone(), ..job }
 }
 
 /// Asks for backups to be deleted, or brought back. Those of another cluster need `force`.
@@ -318,12 +310,12 @@ pub async fn edit(control: &Control, id: Id, named: &str, edit: Edit, force: boo
         Edit::DeleteAtOnce => Purpose::DeleteAtOnce,
     };
     let (repository, series) = one_series(control, named, purpose).await?;
-    let is_own = series.cluster.map(Id::cluster) == Some(control.state().cluster());
+    let is_own = series.cluster == Some(control.state().cluster());
     if !is_own && !force && edit != Edit::Undelete {
         return Err(BackupCallError::BackupsOfOtherCluster(series.name).into());
     }
     let backups = series.backups.iter().map(|backup| backup.id).collect();
-    let work = EditWork { backups, edit: edit.into(), snapshots: Vec::new() };
+    let work = EditWork { backups, edit, snapshots: Vec::new() };
     ask(control, job_for(control, id, (repository, &series), Work::Edit(work)), false).await
 }
 
@@ -347,7 +339,7 @@ fn page((repository, id): (&str, Id), listing: Listing) -> api::ListBackupsRespo
     let one = |series: &ListedSeries, backup: &ListedBackup| api::Backup {
         repository: repository.to_owned(),
         name: series.name.clone(),
-        series: series.id.uuid().to_string(),
+        series: series.id.to_string(),
         number: backup.id.number,
         time_ms: backup.cut.time_ms,
         size_bytes: backup.cut.size_bytes,
@@ -360,7 +352,7 @@ fn page((repository, id): (&str, Id), listing: Listing) -> api::ListBackupsRespo
             Handle { repository: id, series: series.id, snapshot }.to_string()
         }),
         is_final: backup.is_final,
-        cluster_id: series.cluster.map_or_default(|id| id.uuid().to_string()),
+        cluster_id: series.cluster.map_or_default(|id| id.to_string()),
     };
     let warning = |series: &ListedSeries| {
         format!("{}, so newer backups of {} may be lost", series.warning, series.name)
@@ -372,6 +364,6 @@ fn page((repository, id): (&str, Id), listing: Listing) -> api::ListBackupsRespo
             .flat_map(|series| series.backups.iter().map(move |backup| one(series, backup)))
             .collect(),
         warnings: all.filter(|series| !series.warning.is_empty()).map(warning).collect(),
-        next_page_token: listing.next.map_or_default(|id| id.uuid().to_string()),
+        next_page_token: listing.next.map_or_default(|id| id.to_string()),
     }
 }

@@ -4,14 +4,14 @@
 use ballast_api::{rpc, v1 as api};
 use ballast_cluster::backups::protocol::{ListedBackup, ListedSeries, Purpose};
 use ballast_cluster::backups::{
-    Ask, BackupCommand, BackupError, BackupWork, Edit, Handle, Id, Job, NamedBackup, Outcome,
-    Release, Work,
+    Ask, BackupCommand, BackupError, BackupWork, Edit, Handle, Job, NamedBackup, Outcome, Release,
+    Work,
 };
 use ballast_cluster::{Code, Error};
 use ballast_secure::Role;
 
 use super::jobs::show_jobs;
-use super::{CUT_MAX, absent, one_series, repository, until_cut};
+use super::{CUT_MAX, one_series, repository, until_cut};
 use crate::backups::error::BackupCallError;
 use crate::control::Control;
 use crate::control::workers::WorkerError;
@@ -73,7 +73,7 @@ fn parse_handle(request: &api::HandleRequest) -> Result<Handle> {
 }
 
 fn shown(control: &Control, backup: NamedBackup) -> api::NamedBackup {
-    let outcome = backup.outcome.map(|_| backup.outcome());
+    let outcome = backup.outcome;
     let problem = match outcome {
         None => {
             let job = control.state().backups().job(backup.job).cloned();
@@ -84,7 +84,7 @@ fn shown(control: &Control, backup: NamedBackup) -> api::NamedBackup {
     };
     api::NamedBackup {
         handle: backup.handle.to_string(),
-        volume_id: backup.volume.uuid().to_string(),
+        volume_id: backup.volume.to_string(),
         time_ms: backup.time_ms,
         size_bytes: backup.size_bytes,
         ready: outcome == Some(Outcome::Done),
@@ -103,10 +103,10 @@ async fn create(control: &Control, name: &str, volume: &str, to: &str) -> Result
     };
     match known() {
         // Its volume may be deleted by now.
-        Some(named) if named.volume.uuid().to_string() == volume => {
+        Some(named) if named.volume.to_string() == volume => {
             named.check_same(named.volume, repository.id)?;
         }
-        Some(named) => named.check_same(control.find_volume(volume)?.id.0.into(), repository.id)?,
+        Some(named) => named.check_same(control.find_volume(volume)?.id, repository.id)?,
         None => ask(control, name, volume, repository.name).await?,
     }
     let number = known().ok_or(BackupCallError::JobNotHeard)?.job;
@@ -123,15 +123,10 @@ async fn ask(control: &Control, name: &str, volume: &str, repository: String) ->
     let volume = control.find_volume(volume)?.id;
     control.check_state_room()?;
     control.before_snapshot(volume, CUT_MAX).await;
-    let job = Job {
-        id: control.new_id(),
-        repository,
-        volume: Some(volume.0.into()),
-        work: Some(Work::Backup(BackupWork { name: Some(name.to_owned()), ..Default::default() })),
-        asked_ms: control.env.wall_ms(),
-        ..Job::default()
-    };
-    let ask = Ask { job, absent: absent(control), begins_anew: false };
+    let work = Work::Backup(BackupWork { name: Some(name.to_owned()), ..Default::default() });
+    let job = Job::new(control.new_id(), repository, work, control.env.wall_ms());
+    let job = Job { volume: Some(volume), ..job };
+    let ask = Ask { job, absent: control.absent(), begins_anew: false };
     control.decide(BackupCommand::Ask(ask).into()).await
 }
 
@@ -144,7 +139,7 @@ async fn own(control: &Control, handle: Handle) -> Result<Option<NamedBackup>> {
 /// What is known of a backup. Once it is stored, only its repository can say that it still is.
 async fn find(control: &Control, handle: Handle) -> Result<NamedBackup> {
     let own = own(control, handle).await?;
-    if let Some(named) = own.clone().filter(|backup| backup.outcome != Some(Outcome::Done.into())) {
+    if let Some(named) = own.clone().filter(|backup| backup.outcome != Some(Outcome::Done)) {
         return Ok(named);
     }
     let (_, ListedSeries { mut backups, volume, .. }) =
@@ -156,8 +151,8 @@ async fn find(control: &Control, handle: Handle) -> Result<NamedBackup> {
         "stored" | "suspect" => (Outcome::Done, String::new()),
         _ => (Outcome::Damaged, format!("it is {state}: see docs/guide/backups.md")),
     };
-    let volume: Id = own.as_ref().map(|backup| backup.volume).or(volume).unwrap_or_default();
-    let (time_ms, size_bytes, outcome) = (cut.time_ms, cut.size_bytes, Some(outcome.into()));
+    let volume = own.as_ref().map(|backup| backup.volume).or(volume).unwrap_or_default();
+    let (time_ms, size_bytes, outcome) = (cut.time_ms, cut.size_bytes, Some(outcome));
     let own = own.unwrap_or_default();
     Ok(NamedBackup { handle, volume, outcome, problem, time_ms, size_bytes, ..own })
 }
@@ -180,7 +175,7 @@ pub(crate) async fn spelled_out(control: &Control, text: &str) -> Result<Option<
     };
     let name = control.look_up(|state| {
         let name = state.backups().repository_by(repository).map(str::to_owned);
-        name.ok_or_else(|| WorkerError::NoWorker(repository.uuid().to_string()).into())
+        name.ok_or_else(|| WorkerError::NoWorker(repository.to_string()).into())
     });
-    Ok(Some(format!("{}/{}@{}", name.await?, series.uuid(), snapshot.uuid())))
+    Ok(Some(format!("{}/{series}@{snapshot}", name.await?)))
 }

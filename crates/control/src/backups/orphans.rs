@@ -57,7 +57,7 @@ impl Controller for OrphanSearch {
 
 /// Lists the whole repository, and has the cluster record those series.
 async fn adopt(control: &Control, repository: &str) -> Result<()> {
-    let (cluster, mut after) = (Id::from(control.state().cluster().0), None);
+    let (cluster, mut after) = (control.state().cluster(), None);
     loop {
         let (_, listing) = look_up(control, repository, Purpose::List, after).await?;
         let known = orphans::known(&control.state(), repository);

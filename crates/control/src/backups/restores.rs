@@ -44,7 +44,7 @@ impl Handler for rpc::RestoreBackup {
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
         let (volume, existed) = restore(cx, &request).await?;
         cx.audit.set_changed(!existed);
-        let fills = |job: &&Job| job.fills() && job.volume.map(Id::volume) == Some(volume.id);
+        let fills = |job: &&Job| job.fills() && job.volume == Some(volume.id);
         let job = cx.state().backups().jobs().filter(fills).last().cloned();
         let job = show_jobs(cx, job).pop();
         Ok(api::RestoreBackupResponse { volume: cx.show_volume(&volume).await, job, existed })
@@ -147,8 +147,7 @@ async fn begin(
             Work::Restore(RestoreWork { backup, content, skips_damaged, ..RestoreWork::default() })
         }
     };
-    let (series, asked_ms) = (series.id, create.created_at_ms);
-    let job = Job { id, repository, series, work: Some(work), asked_ms, ..Job::default() };
+    let job = Job { series: series.id, ..Job::new(id, repository, work, create.created_at_ms) };
     let (asked, max_age_seconds) = (request.backup.clone(), max_age.unwrap_or(0));
     let restore = RestoreVolume { create, job, asked, max_age_seconds, request: once };
     control.propose_about_volume(&Command::RestoreVolume(Box::new(restore))).await

@@ -8,13 +8,13 @@ use ballast_cluster::ClusterState;
 use ballast_cluster::backups::calendar::Calendar;
 use ballast_cluster::backups::schedules::find;
 use ballast_cluster::backups::{
-    BackupCommand, Id, Run, Schedule, Seen, SetSchedule, check_schedule_name,
+    BackupCommand, Run, Schedule, Seen, SetSchedule, check_schedule_name,
 };
 use ballast_secure::Role;
 
-use super::{absent, repository};
+use super::repository;
 use crate::control::Control;
-use crate::error::Result;
+use crate::error::{Result, invalid};
 use crate::report::count;
 use crate::server::{ADMINS, Audit, Context, Handler, Needs, READERS};
 
@@ -137,8 +137,8 @@ pub async fn set(
     if let Some(name) = &mut schedule.repository {
         *name = repository(control, name).await?.name;
     }
-    let ids = |names: &[String]| -> Result<Vec<Id>> {
-        names.iter().map(|name| Ok(control.find_volume(name)?.id.0.into())).collect()
+    let ids = |names: &[String]| -> Result<Vec<VolumeId>> {
+        names.iter().map(|name| Ok(control.find_volume(name)?.id)).collect()
     };
     let (joining, leaving, name) = (ids(joining)?, ids(leaving)?, schedule.name.clone());
     let now_ms = control.env.wall_ms();
@@ -200,8 +200,8 @@ pub(crate) async fn run(
         schedule: schedule.seen(),
         done_ms,
         at_ms,
-        random: VolumeId::from_random(control.env.random_16()).0.into(),
-        absent: absent(control),
+        random: control.new_id(),
+        absent: control.absent(),
         no_room: no_room.map_or_default(|error| error.to_string()),
     };
     control.decide(BackupCommand::Run(run).into()).await

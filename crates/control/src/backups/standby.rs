@@ -10,9 +10,7 @@ use ballast_api::{rpc, v1 as api};
 use ballast_block::{Epoch, VolumeId};
 use ballast_cluster::backups::protocol::{ListedBackup, ListedSeries, Purpose};
 use ballast_cluster::backups::standby::{Followed, Forced, StandbyCommand, Step};
-use ballast_cluster::backups::{
-    BackupCommand, BackupError, FollowWork, Id, Job, PromoteWork, Series,
-};
+use ballast_cluster::backups::{BackupCommand, BackupError, FollowWork, Id, Job, Series};
 use ballast_cluster::limits::STANDBY_AGE_SECONDS_DEFAULT;
 use ballast_cluster::{ClusterState, Error, SnapshotPhase, Volume};
 use ballast_env::planted::PlantedBug;
@@ -113,12 +111,12 @@ pub(super) fn max_age(seconds: Option<u64>) -> Result<u64> {
 /// Proposes a step for the volume as it was seen.
 async fn take(control: &Control, volume: &Volume, random: Id, step: Step) -> Result<()> {
     let command = StandbyCommand {
-        volume: volume.id.0.into(),
+        volume: volume.id,
         lease_revision: volume.lease_revision,
         random,
         at_ms: control.env.wall_ms(),
-        absent: super::absent(control),
-        step: Some(step),
+        absent: control.absent(),
+        step,
     };
     control.decide(BackupCommand::Standby(command).into()).await
 }
@@ -188,7 +186,7 @@ pub async fn follow(control: &Control, request: api::FollowBackupsRequest) -> Re
     take(control, &volume, control.new_id(), Step::Follow(followed)).await?;
     let is_cut = |state: &ClusterState| {
         let whole = state.volume(volume.id).and_then(|volume| volume.standby()?.whole);
-        let snapshot = whole.and_then(|whole| state.snapshot(whole.snapshot.snapshot()));
+        let snapshot = whole.and_then(|whole| state.snapshot(whole.snapshot));
         snapshot.is_none_or(|(_, snapshot)| snapshot.phase != SnapshotPhase::Cutting)
     };
     control.until_snapshots(volume.id, CUT_MAX, is_cut).await;
@@ -236,9 +234,8 @@ pub async fn promote(control: &Control, volume: &str, how: How) -> Result<Promot
     let open_job = || control.state().backups().standby_job(volume.id).cloned().map(Box::new);
     if open_job().is_none() {
         let series = look_up(control, &volume).await?;
-        let (newest, state) = (series.backups.last(), control.state().cluster());
-        let is_own =
-            (series.cluster, series.volume) == (Some(state.0.into()), Some(volume.id.0.into()));
+        let (newest, cluster) = (series.backups.last(), control.state().cluster());
+        let is_own = (series.cluster, series.volume) == (Some(cluster), Some(volume.id));
         if !is_own && !newest.is_some_and(|backup| backup.is_final) {
             let (volume, is_demoted) = (volume.name.clone(), standby.is_demoted);
             return Err(BackupCallError::BackupNotFinal { volume, is_demoted }.into());
@@ -248,7 +245,7 @@ pub async fn promote(control: &Control, volume: &str, how: How) -> Result<Promot
                 return Err(BackupCallError::SeriesMovedOn(volume.name.clone()).into());
             }
             Some(newest) => update(control, &volume, newest).await?,
-            None => take(control, &volume, control.new_id(), Step::Promote(PromoteWork {})).await?,
+            None => take(control, &volume, control.new_id(), Step::Promote).await?,
         }
     }
     open_job().map(Promotion::Waits).ok_or(BackupCallError::JobNotHeard.into())
@@ -256,7 +253,7 @@ pub async fn promote(control: &Control, volume: &str, how: How) -> Result<Promot
 
 async fn look_up(control: &Control, volume: &Volume) -> Result<ListedSeries> {
     let Series { repository, id, .. } = volume.standby_series().expect("a standby has one");
-    Ok(one_series(control, &format!("{repository}/{}", id.uuid()), Purpose::Follow).await?.1)
+    Ok(one_series(control, &format!("{repository}/{id}"), Purpose::Follow).await?.1)
 }
 
 /// Whether that backup is all that the volume would be promoted with.
@@ -282,7 +279,7 @@ async fn update(control: &Control, volume: &Volume, newest: &ListedBackup) -> Re
         let (has, newest) = (last.backup.number, newest.id.number);
         return Err(BackupCallError::StandbyIsNewer {
             volume: volume.name.clone(),
-            series: format!("{repository}/{}", id.uuid()),
+            series: format!("{repository}/{id}"),
             has,
             newest,
         }
@@ -338,7 +335,7 @@ pub(crate) async fn cut_result(
     take(control, volume, control.new_id(), Step::Cut(epoch.get())).await?;
     let is_cut = |state: &ClusterState| {
         let result = state.backups().job(job).and_then(|job| job.follow()?.result);
-        let snapshot = result.and_then(|id| state.snapshot(id.snapshot()));
+        let snapshot = result.and_then(|id| state.snapshot(id));
         snapshot.is_none_or(|(_, snapshot)| snapshot.phase != SnapshotPhase::Cutting)
     };
     if !control.until_snapshots(volume.id, CUT_MAX, is_cut).await {

@@ -6,14 +6,14 @@ use ballast_api::{rpc, v1 as api};
 use ballast_block::Epoch;
 use ballast_cluster::backups::protocol::{Answer, Assignment, Call, Cut, Offer, Register};
 use ballast_cluster::backups::{
-    self, BackupCommand, Content, Finish, Holder, Job, Outcome, Report, Repository, Take, Work,
+    self, BackupCommand, Finish, Holder, Job, Outcome, Report, Repository, Take, Work,
 };
 use ballast_cluster::limits::{JOB_TEXT_BYTES_MAX, REPOSITORIES_MAX};
-use ballast_cluster::{ClusterState, Coded, Volume};
+use ballast_cluster::{ClusterState, Coded, SnapshotContent, Volume};
 use ballast_secure::Role;
 use ballast_volume::state::content::Content as VolumeContent;
 
-use super::{absent, blocks, standby, until_cut};
+use super::{blocks, standby, until_cut};
 use crate::backups::error::BackupCallError;
 use crate::control::Control;
 use crate::control::workers::WAIT_MAX;
@@ -32,8 +32,7 @@ impl Handler for rpc::Work {
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
         let call = Call::from_bytes(request.body).ok_or(WorkerIsNewer)?;
-        let volume =
-            call.job().and_then(|job| Some(cx.state().backups().job(job)?.volume?.volume()));
+        let volume = call.job().and_then(|job| cx.state().backups().job(job)?.volume);
         let answer =
             cx.near(volume, async move |control: &Control| answer(control, call).await).await?;
         Ok(api::WorkerMessage { body: answer.to_bytes() })
@@ -118,7 +117,7 @@ async fn offer(control: &Control, offer: Offer) -> Result<Answer> {
                 heard_at,
                 holder,
                 at_ms,
-                absent: absent(control),
+                absent: control.absent(),
             })
             .into(),
         )
@@ -148,7 +147,7 @@ fn assignment(state: &ClusterState, job: Job, now_ms: u64) -> Option<Assignment>
     let cut = job.snapshot().and_then(|id| state.snapshot(id)).map(|(volume, snapshot)| Cut {
         size_bytes: snapshot.size_bytes,
         time_ms: snapshot.created_at_ms,
-        content: Content::of(&snapshot.content),
+        content: snapshot.content.clone(),
         is_encrypted: volume.encryption.is_some(),
         claim: volume
             .profile
@@ -156,7 +155,7 @@ fn assignment(state: &ClusterState, job: Job, now_ms: u64) -> Option<Assignment>
             .as_ref()
             .map_or(String::new(), |claim| format!("{}/{}", claim.namespace, claim.name)),
     });
-    let schedule = match job.what() {
+    let schedule = match &job.work {
         Work::Backup(work) => backups.schedules().get(&work.schedule),
         _ => None,
     };
@@ -165,7 +164,7 @@ fn assignment(state: &ClusterState, job: Job, now_ms: u64) -> Option<Assignment>
         schedule.filter(|schedule| schedule.repository.as_ref() == Some(&job.repository));
     Some(Assignment {
         repository: backups.repository(&job.repository).ok()?,
-        cluster: state.cluster().0.into(),
+        cluster: state.cluster(),
         last: blocks::last_of(state, &job).map(|last| last.backup),
         takes_over: blocks::series_of(state, &job).is_some_and(|series| series.takes_over),
         is_orphan: backups.is_for_orphan(&job),
@@ -199,17 +198,17 @@ async fn finish(control: &Control, mut finish: Finish) -> Result<Answer> {
     let Some(job) = blocks::held(control, finish.job, epoch.get()).await? else {
         return Ok(blocks::over());
     };
-    let is_good = matches!(finish.end.outcome(), Outcome::Done | Outcome::Damaged);
+    let is_good = matches!(finish.end.outcome, Outcome::Done | Outcome::Damaged);
     let work = job.restore().filter(|_| is_good);
-    let volume = control.state().volume(job.volume.unwrap_or_default().volume()).cloned();
+    let volume = control.state().volume(job.volume.unwrap_or_default()).cloned();
     if let Some(volume) = volume.as_ref().filter(|_| is_good)
         && !is_filled(control, &job, volume, epoch).await?
     {
-        finish.end.set_outcome(Outcome::Failed);
+        finish.end.outcome = Outcome::Failed;
         let remedy = if work.is_some() { "restore again" } else { "it is tried again" };
         finish.problem = format!("its volume was recovered, which may have lost blocks: {remedy}");
     }
-    (finish.end.at_ms, finish.absent) = (Some(control.env.wall_ms()), absent(control));
+    (finish.end.at_ms, finish.absent) = (Some(control.env.wall_ms()), control.absent());
     control.decide(BackupCommand::Finish(finish).into()).await?;
     if let Some(volume) = volume.filter(|_| work.is_some_and(|restore| restore.tested_by.is_none()))
     {
@@ -220,10 +219,10 @@ async fn finish(control: &Control, mut finish: Finish) -> Result<Answer> {
 
 /// Has the volume's log note that a job has filled it. Returns false if it may lack blocks.
 async fn is_filled(control: &Control, job: &Job, volume: &Volume, epoch: Epoch) -> Result<bool> {
-    let declare = |declared: &Option<Content>, recoveries| {
+    let declare = |declared: &SnapshotContent, recoveries| {
         control.groups.declare_restored(volume, content(declared.clone()), (epoch, recoveries))
     };
-    Ok(match job.what() {
+    Ok(match &job.work {
         Work::Restore(work) => declare(&work.content, 0).await?,
         Work::Follow(work) => {
             declare(&work.content, work.recoveries).await?
@@ -240,10 +239,10 @@ async fn release(control: &Control, volume: &Volume) {
         .await;
 }
 
-fn content(content: Option<Content>) -> VolumeContent {
+fn content(content: SnapshotContent) -> VolumeContent {
     match content {
-        None => VolumeContent::Blank,
-        Some(Content { fs_type: None }) => VolumeContent::Raw,
-        Some(Content { fs_type: Some(fs_type) }) => VolumeContent::Filesystem(fs_type),
+        SnapshotContent::Blank => VolumeContent::Blank,
+        SnapshotContent::Raw => VolumeContent::Raw,
+        SnapshotContent::Filesystem(fs_type) => VolumeContent::Filesystem(fs_type),
     }
 }

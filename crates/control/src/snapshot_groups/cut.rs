@@ -44,7 +44,7 @@ pub(crate) async fn attempt(control: &Control, id: Id, wanted: Wanted<'_>) -> Re
         Err(nth) => return Ok(Attempt::Missed(volumes[nth].name.clone())),
     };
     let is_cutting = |state: &ClusterState, member: &Member| {
-        let known = state.snapshot(member.snapshot.snapshot());
+        let known = state.snapshot(member.snapshot);
         known.is_some_and(|(_, snapshot)| snapshot.phase == SnapshotPhase::Cutting)
     };
     for (member, volume) in members.iter().zip(&volumes) {
@@ -83,7 +83,7 @@ async fn begin_then_hold(
         }
         if control.env.is_planted(PlantedBug::CutBeforeAllHold) {
             let alone = async |(leader, member): (&Leader, &Member)| {
-                leader.hold(groups).await?.end_at_cut(groups, member.snapshot.snapshot()).await
+                leader.hold(groups).await?.end_at_cut(groups, member.snapshot).await
             };
             let answers = join_all(leaders.iter().zip(&members).map(alone)).await;
             return Ok(answers
@@ -137,9 +137,7 @@ async fn hold_all(control: &Control, leaders: &[Leader]) -> Result<Vec<Held>, us
 }
 
 async fn cut_all(control: &Control, holds: &[Held], members: Vec<Member>) -> Cuts {
-    let cut = |(hold, member): (&Held, &Member)| {
-        hold.end_at_cut(&control.groups, member.snapshot.snapshot())
-    };
+    let cut = |(hold, member): (&Held, &Member)| hold.end_at_cut(&control.groups, member.snapshot);
     let answers = join_all(holds.iter().zip(&members).map(cut)).await;
     let answer = |nth: usize| answers.get(nth).copied().flatten().ok_or(nth);
     Ok((members, (0..holds.len()).map(answer).collect::<Result<_, _>>()?))
@@ -160,12 +158,12 @@ async fn checked(
     let limit = end.since(control.env.now()) / 2;
     let absent =
         join_all(volumes.iter().map(|&volume| control.before_snapshot(volume, limit))).await;
-    let mut absent = Vec::from_iter(absent.into_iter().flatten().map(|node| node.0));
+    let mut absent = Vec::from_iter(absent.into_iter().flatten());
     absent.sort_unstable();
     absent.dedup();
-    let volumes = volumes.iter().map(|volume| volume.0.into()).collect();
+
     let is_for_backups = schedule.is_some_and(|schedule| schedule.repository.is_some());
-    let begin = Begin { id, volumes, at_ms: 0, absent, is_for_backups };
+    let begin = Begin { id, volumes: volumes.to_vec(), at_ms: 0, absent, is_for_backups };
     let state = control.state();
     let members = snapshot_groups::draft(&state, &begin)?;
     Ok((begin, members.iter().filter_map(|member| state.volume(member.volume).cloned()).collect()))

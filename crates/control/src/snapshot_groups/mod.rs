@@ -136,8 +136,7 @@ impl Handler for rpc::DeleteSnapshotGroup {
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
         let (group, state) = (delete(cx, &request.group, request.force).await?, cx.state());
         let members = group.iter().flat_map(|group| &group.members);
-        let staying =
-            members.filter_map(|member| Some(state.snapshot(member.snapshot.snapshot())?.1));
+        let staying = members.filter_map(|member| Some(state.snapshot(member.snapshot)?.1));
         cx.audit.set_changed(group.is_some());
         Ok(api::DeleteSnapshotGroupResponse {
             deleted: group.is_some(),
@@ -150,10 +149,10 @@ fn shown(state: &ClusterState, group: &SnapshotGroup) -> api::SnapshotGroup {
     let mut members = Vec::from_iter(group.snapshots(state));
     members.sort_by_key(|(volume, _)| (&volume.name, volume.id));
     let clones = Clones::of(state, members.iter().map(|(_, snapshot)| *snapshot));
-    let all = group.members.iter().map(|member| member.snapshot.snapshot());
+    let all = group.members.iter().map(|member| member.snapshot);
     let deleted = all.filter(|id| members.iter().all(|(_, snapshot)| snapshot.id != *id));
     api::SnapshotGroup {
-        id: group.id.uuid().to_string(),
+        id: group.id.to_string(),
         name: group.name.clone(),
         created_at_ms: group.created_at_ms,
         snapshots: members
@@ -339,7 +338,7 @@ fn volume_to_cut(state: &ClusterState, asked: &str, name: &str) -> Result<Volume
         None => asked.eq_ignore_ascii_case(&id.to_string()),
     };
     let found = state.find_volume(asked).map(|volume| volume.id);
-    let found = found.or_else(|| members.map(|member| member.volume.volume()).find(is_meant));
+    let found = found.or_else(|| members.map(|member| member.volume).find(is_meant));
     found.ok_or_else(|| Error::from(LookupError::VolumeNotFound(asked.to_owned())))
 }
 
@@ -362,8 +361,7 @@ pub async fn delete(
     control.decide(SnapshotGroupCommand::Delete(Delete { id: group.id, force }).into()).await?;
     // Until then they count against their volumes' limits.
     let is_over = |state: &ClusterState| {
-        let mut left =
-            group.members.iter().filter_map(|member| state.snapshot(member.snapshot.snapshot()));
+        let mut left = group.members.iter().filter_map(|member| state.snapshot(member.snapshot));
         left.all(|(_, snapshot)| {
             snapshot.group.is_none() && snapshot.phase != SnapshotPhase::Deleting
         })
@@ -444,12 +442,12 @@ mod tests {
     /// Adds the group `g-NUMBER` of all volumes.
     fn add_group(state: &mut ClusterState, number: u128) {
         let (id, mut cuts) = (Uuid::from_u128(number).into(), Vec::new());
-        let volumes = state.volumes().map(|volume| volume.id.0.into()).collect();
+        let volumes = state.volumes().map(|volume| volume.id).collect();
         state.apply(SnapshotGroupCommand::Begin(Begin { id, volumes, ..Begin::default() }).into());
         for member in state.snapshot_groups().get(id).unwrap().members.clone() {
-            let volume = state.volume(member.volume.volume()).unwrap();
+            let volume = state.volume(member.volume).unwrap();
             let cut = CutReport {
-                snapshot: member.snapshot.snapshot(),
+                snapshot: member.snapshot,
                 sequence: Sequence(0),
                 size_bytes: volume.size_bytes,
                 content: Default::default(),
@@ -465,7 +463,7 @@ mod tests {
                 at_ms: 0,
                 rewrites: None,
             })));
-            cuts.push(ConfirmedCut { snapshot: member.snapshot, sequence: 0, at_ms: 0 });
+            cuts.push(ConfirmedCut { snapshot: member.snapshot.0.into(), sequence: 0, at_ms: 0 });
         }
         let confirm = Confirm { id, name: format!("g-{number:02}"), cuts, ..Confirm::default() };
         state.apply(SnapshotGroupCommand::Confirm(confirm).into());

@@ -63,8 +63,7 @@ fn overdue(
     now_ms: u64,
 ) -> api::HealthReason {
     let repository = schedule.repository.as_deref().unwrap_or_default();
-    let is_its =
-        |job: &&Job| job.repository == repository && job.volume == Some(volume.id.0.into());
+    let is_its = |job: &&Job| job.repository == repository && job.volume == Some(volume.id);
     let series = volume.series().iter().find(|series| series.repository == repository);
     let why = match (state.backups().open().find(is_its), series.map(|series| &series.problem)) {
         (Some(Job { number, problem, .. }), _) if !problem.is_empty() => {
@@ -121,7 +120,7 @@ fn takeover((volume, series): (&Volume, &Series)) -> api::HealthReason {
 
 /// It goes by the series' id, because the name may be another volume's by now.
 fn of_left_series(name: &str, series: &Series) -> Option<api::HealthReason> {
-    let (count, repository, id) = (series.found.damaged, &series.repository, series.id.uuid());
+    let (count, repository, id) = (series.found.damaged, &series.repository, series.id);
     (count > 0).then(|| {
         let message = format!(
             "backups of an earlier series of volume {name} may not be whole ({count}): `ballastctl \

@@ -128,7 +128,7 @@ fn retention_counts_only_good_backups_and_frees_the_rest_a_day_later() {
             .unwrap();
         at_hour(&scene, &site, 40).await;
         let is_check = |it: &ballast_cluster::backups::Job| {
-            matches!(it.what(), Work::Check(_)) && it.end.is_some()
+            matches!(it.work, Work::Check(_)) && it.end.is_some()
         };
         until(&scene, "it is checked", || state(&scene).backups().jobs().any(is_check)).await;
         assert_eq!(site.states().await, [1, 9, 10].map(|it| (it, State::Stored)));

@@ -329,7 +329,7 @@ fn reported(scene: &Scene) -> Vec<(u32, Generation)> {
 }
 
 pub fn outcome(job: &Job) -> Outcome {
-    job.end.expect("it has ended").outcome()
+    job.end.expect("it has ended").outcome
 }
 
 pub fn job(scene: &Scene, number: u64) -> Job {

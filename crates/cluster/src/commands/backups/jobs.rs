@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::{NodeId, PoolId, SnapshotId, VolumeId};
-use prost::Message;
 
 use super::standby::{self, following, switching};
 use super::{named, orphans, restores};
@@ -17,80 +16,89 @@ use crate::model::{
     Outcome, Pool, PoolState, Progress, Series, Snapshot, SnapshotPhase, Together, Volume, Work,
     shortened,
 };
+use crate::stored::Stored;
 
 /// Jobs that stay listed after their end: enough for whoever waits for one to see how it ended.
 const ENDED_JOBS_MAX: usize = 128;
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub struct Ask {
     /// For a backup, apply fills in the series and the name, and a snapshot if there is none.
-    #[prost(message, required, tag = "1")]
+    #[stored(1, message)]
     pub job: Job,
     /// See [`crate::CreateSnapshot::absent`].
-    #[prost(uint32, repeated, tag = "2")]
-    pub absent: Vec<u32>,
+    #[stored(2, uint32)]
+    pub absent: Vec<NodeId>,
     /// A backup begins a new series, and leaves the volume's old one as it is.
-    #[prost(bool, tag = "3")]
+    #[stored(3, bool)]
     pub begins_anew: bool,
 }
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Take {
-    #[prost(uint64, tag = "1")]
+    #[stored(1, uint64)]
     pub job: u64,
     /// The [`Job::heard_at`] that the sender has seen for long enough.
-    #[prost(uint64, optional, tag = "2")]
+    #[stored(2, uint64)]
     pub heard_at: Option<u64>,
     /// Apply fills in the epoch.
-    #[prost(message, required, tag = "3")]
+    #[stored(3, message)]
     pub holder: Holder,
-    #[prost(uint64, tag = "4")]
+    #[stored(4, uint64)]
     pub at_ms: u64,
-    #[prost(uint32, repeated, tag = "5")]
-    pub absent: Vec<u32>,
+    #[stored(5, uint32)]
+    pub absent: Vec<NodeId>,
 }
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Report {
-    #[prost(uint64, tag = "1")]
+    #[stored(1, uint64)]
     pub job: u64,
-    #[prost(uint64, tag = "2")]
+    #[stored(2, uint64)]
     pub epoch: u64,
-    #[prost(message, required, tag = "3")]
+    #[stored(3, message)]
     pub progress: Progress,
     /// The worker gives the job up. With an empty text it is only stopping, and the next need not
     /// wait.
-    #[prost(string, optional, tag = "4")]
+    #[stored(4, string)]
     pub gives_up: Option<String>,
 }
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Finish {
-    #[prost(uint64, tag = "1")]
+    #[stored(1, uint64)]
     pub job: u64,
     /// `None` if no worker says so.
-    #[prost(uint64, optional, tag = "2")]
+    #[stored(2, uint64)]
     pub epoch: Option<u64>,
-    #[prost(message, required, tag = "3")]
+    #[stored(3, message)]
     pub end: End,
-    #[prost(string, tag = "4")]
+    #[stored(4, string)]
     pub problem: String,
-    #[prost(message, optional, tag = "5")]
+    #[stored(5, message)]
     pub progress: Option<Progress>,
-    #[prost(message, optional, tag = "6")]
+    #[stored(6, message)]
     pub found: Option<Found>,
     /// For a restore test that may follow.
-    #[prost(uint32, repeated, tag = "7")]
-    pub absent: Vec<u32>,
+    #[stored(7, uint32)]
+    pub absent: Vec<NodeId>,
     /// What a restore has found calls for this check of its series.
-    #[prost(message, optional, tag = "8")]
+    #[stored(8, message)]
     pub check: Option<CheckWork>,
     /// A backup has failed because the series has another owner.
-    #[prost(bool, tag = "9")]
+    #[stored(9, bool)]
     pub is_taken_over: bool,
     /// A check has found an orphan without backups, or with another owner.
-    #[prost(bool, tag = "10")]
+    #[stored(10, bool)]
     pub is_series_over: bool,
+}
+
+impl Finish {
+    /// The end of a job that no worker reports.
+    pub fn new(job: u64, outcome: Outcome, at_ms: Option<u64>, problem: &str) -> Self {
+        let end = End { outcome, at_ms, backup: None };
+        Self { job, end, problem: problem.to_owned(), ..Self::default() }
+    }
 }
 
 /// The open jobs that a worker could do now, unless one has them: restores first, then the other
@@ -111,7 +119,7 @@ pub fn due(state: &ClusterState) -> impl Iterator<Item = &Job> {
     let others = others.into_iter().filter(move |job| {
         let is_cutting =
             |id| state.snapshot(id).is_some_and(|found| found.1.phase == SnapshotPhase::Cutting);
-        let is_uncut = matches!(job.what(), Work::Backup(BackupWork { snapshot: None, .. }));
+        let is_uncut = matches!(job.work, Work::Backup(BackupWork { snapshot: None, .. }));
         let is_passed = taken.get(&series(job)).is_some_and(|number| *number != job.number);
         if is_passed || (is_uncut && with_cut.contains(&series(job))) {
             return false;
@@ -128,17 +136,13 @@ pub fn urgent(state: &ClusterState) -> impl Iterator<Item = &Job> {
     all.filter(|job| !job.fills() || restores::can_begin(state, job))
 }
 
-pub(super) fn nodes(numbers: &[u32]) -> Vec<NodeId> {
-    numbers.iter().copied().map(NodeId).collect()
-}
-
 pub(super) fn ask(state: &mut ClusterState, ask: Ask) -> Result<bool, Error> {
     let Ask { mut job, absent, begins_anew } = ask;
     if state.backups.job_of_request(job.id).is_some() || named::is_known(state, &job)? {
         return Ok(false);
     }
     state.backups.repository(&job.repository)?;
-    if let Work::Backup(work) = job.what() {
+    if let Work::Backup(work) = &job.work {
         let volume = volume_to_back_up(state, &job)?;
         if !work.is_final
             && volume.standby().is_some_and(|standby| standby.repository == job.repository)
@@ -154,13 +158,13 @@ pub(super) fn ask(state: &mut ClusterState, ask: Ask) -> Result<bool, Error> {
         return Err(BackupError::TooManyJobs { name: job.name }.into());
     }
     let restore = state.backups.open().filter(is_beside).find(|other| other.restore().is_some());
-    match (job.what(), restore) {
+    match (&job.work, restore) {
         (Work::Restore(_), _) => unreachable!("a restore comes with its volume"),
-        (Work::Edit(work), Some(restore)) if work.edit() != Edit::Undelete => {
+        (Work::Edit(work), Some(restore)) if work.edit != Edit::Undelete => {
             return Err(BackupError::BeingRestored { job: restore.number }.into());
         }
         (Work::Backup(BackupWork { snapshot: None, .. }), _) => {
-            cut(state, &mut job, &nodes(&absent))?;
+            cut(state, &mut job, &absent)?;
         }
         _ => {}
     }
@@ -171,7 +175,7 @@ pub(super) fn ask(state: &mut ClusterState, ask: Ask) -> Result<bool, Error> {
 
 fn volume_to_back_up<'a>(state: &'a ClusterState, job: &Job) -> Result<&'a Volume, Error> {
     let Some(snapshot) = job.snapshot() else {
-        return state.usable(job.volume.unwrap_or_default().volume());
+        return state.usable(job.volume.unwrap_or_default());
     };
     let (volume, snapshot) = state.listed(snapshot)?;
     snapshot.check_ready()?;
@@ -182,16 +186,16 @@ fn volume_to_back_up<'a>(state: &'a ClusterState, job: &Job) -> Result<&'a Volum
 pub(super) fn of_volume(job: Job, volume: &Volume) -> Job {
     let known = volume.series().iter().find(|series| series.repository == job.repository);
     let series = known.map_or(volume.id.0.into(), |series| series.id);
-    Job { series, volume: Some(volume.id.0.into()), name: volume.name.clone(), ..job }
+    Job { series, volume: Some(volume.id), name: volume.name.clone(), ..job }
 }
 
 /// Asks for the hidden snapshot of a backup, which the caller must hold before the command ends.
 fn cut(state: &mut ClusterState, job: &mut Job, absent: &[NodeId]) -> Result<(), Error> {
-    let id = job.volume.expect("a backup has a volume").volume();
+    let id = job.volume.expect("a backup has a volume");
     let snapshot = state.draft_snapshot(id, job.id.snapshot(), job.asked_ms)?;
     check_room(state, id, absent)?;
-    if let Some(Work::Backup(work)) = &mut job.work {
-        work.snapshot = Some(snapshot.id.0.into());
+    if let Work::Backup(work) = &mut job.work {
+        work.snapshot = Some(snapshot.id);
     }
     state.ask_group(snapshot);
     Ok(())
@@ -225,13 +229,13 @@ pub(super) fn add(state: &mut ClusterState, job: Job) -> u64 {
     state.backups.last_job += 1;
     let number = state.backups.last_job;
     job.snapshot().into_iter().for_each(|snapshot| hold(state, snapshot));
-    if let (Work::Backup(_), Some(volume)) = (job.what(), job.volume) {
-        orphans::keep(state, volume.volume(), |series| {
+    if let (Work::Backup(_), Some(volume)) = (&job.work, job.volume) {
+        orphans::keep(state, volume, |series| {
             series.repository == job.repository && series.id != job.series
         });
         // A volume that had lost the record of its first series continues it.
         state.backups.orphans.remove(&(job.repository.clone(), job.series));
-        let volume = state.volumes.get_mut(&volume.volume()).expect("the caller found it");
+        let volume = state.volumes.get_mut(&volume).expect("the caller found it");
         let all = &mut volume.backups.get_or_insert_default().series;
         if !all
             .iter()
@@ -255,8 +259,8 @@ pub(super) fn take(state: &mut ClusterState, take: Take) -> bool {
     let is_meant = |job: &&Job| (job.number, job.heard_at) == (take.job, take.heard_at);
     let Some(mut job) = due(state).find(is_meant).cloned() else { return false };
     let epoch = state.revision + 1;
-    if let Work::Backup(BackupWork { snapshot: None, .. }) = job.what() {
-        if let Err(error) = cut(state, &mut job, &nodes(&take.absent)) {
+    if let Work::Backup(BackupWork { snapshot: None, .. }) = &job.work {
+        if let Err(error) = cut(state, &mut job, &take.absent) {
             fail(state, job.number, &error.to_string());
             return true;
         }
@@ -295,7 +299,7 @@ fn bounded(progress: Progress) -> Progress {
 pub(super) fn finish(state: &mut ClusterState, mut finish: Finish) -> Result<bool, Error> {
     let is_meant = |job: &&Job| finish.epoch.is_none_or(|epoch| job.is_held_under(epoch));
     let Some(job) = state.backups.open.get(&finish.job).filter(is_meant) else { return Ok(false) };
-    if finish.end.outcome() == Outcome::Cancelled
+    if finish.end.outcome == Outcome::Cancelled
         && job.restore().is_some_and(|restore| restore.is_in_doubt)
     {
         return Err(BackupError::JobInDoubt { job: job.number }.into());
@@ -307,13 +311,11 @@ pub(super) fn finish(state: &mut ClusterState, mut finish: Finish) -> Result<boo
 }
 
 pub(super) fn cancel(state: &mut ClusterState, job: u64, problem: &str) {
-    let end = End { outcome: Outcome::Cancelled.into(), ..End::default() };
-    self::end(state, Finish { job, end, problem: problem.to_owned(), ..Finish::default() });
+    end(state, Finish::new(job, Outcome::Cancelled, None, problem));
 }
 
 pub(crate) fn fail(state: &mut ClusterState, job: u64, problem: &str) {
-    let end = End { outcome: Outcome::Failed.into(), ..End::default() };
-    self::end(state, Finish { job, end, problem: problem.to_owned(), ..Finish::default() });
+    end(state, Finish::new(job, Outcome::Failed, None, problem));
 }
 
 /// Ends the open jobs that are `such`, and returns whether there were any.
@@ -333,14 +335,14 @@ pub(super) fn end(state: &mut ClusterState, finish: Finish) {
     job.progress = finish.progress.clone().map_or(job.progress, bounded);
     (job.end, job.problem) = (Some(finish.end), shortened(&finish.problem));
     named::note_end(state, &job);
-    match job.what() {
+    match &job.work {
         Work::Restore(_) => restores::end(state, &job),
         Work::Follow(work) => following::end(state, &job, work),
-        Work::Promote(_) => switching::end(state, &job),
+        Work::Promote => switching::end(state, &job),
         Work::Backup(_) | Work::Edit(_) | Work::Check(_) => {
-            if let Some(series) = series_of(state, job.volume.map(Id::volume), &job) {
+            if let Some(series) = series_of(state, job.volume, &job) {
                 note_end(series, &job, &finish);
-                restores::test_if_due(state, &job, &nodes(&finish.absent));
+                restores::test_if_due(state, &job, &finish.absent);
             }
         }
     }
@@ -355,7 +357,7 @@ pub(super) fn end(state: &mut ClusterState, finish: Finish) {
     if let Some((_, snapshot)) = job.snapshot().and_then(|id| state.snapshot(id)) {
         state.keep_if_needed(Snapshot { jobs: snapshot.jobs - 1, ..snapshot.clone() });
     }
-    if let Some(Work::Edit(work)) = &mut job.work {
+    if let Work::Edit(work) = &mut job.work {
         // Thousands of them in each ended job would fill the state.
         work.backups = Vec::new();
     }
@@ -380,24 +382,24 @@ pub(super) fn series_of<'a>(
 fn note_end(series: &mut Series, job: &Job, finish: &Finish) {
     series.found = finish.found.unwrap_or(series.found);
     series.visited_ms = finish.end.at_ms.unwrap_or(series.visited_ms);
-    let Work::Backup(work) = job.what() else { return };
-    if finish.end.outcome() != Outcome::Cancelled {
+    let Work::Backup(work) = &job.work else { return };
+    if finish.end.outcome != Outcome::Cancelled {
         series.problem.clone_from(&job.problem);
     }
     series.is_taken_over |= finish.is_taken_over;
     if let Some((backup, snapshot)) = finish.end.backup.zip(work.snapshot) {
-        series.last = Some(Last { backup, snapshot });
+        series.last = Some(Last { backup, snapshot: snapshot.0.into() });
         (series.takes_over, series.is_taken_over) = (false, false);
     }
 }
 
 /// Counts a job that has ended towards its group.
 fn count_for_group(state: &mut ClusterState, job: &Job) {
-    let Work::Backup(work) = job.what() else { return };
+    let Work::Backup(work) = &job.work else { return };
     let is_its = |together: &Together| together.last_ms == job.asked_ms && together.missing > 0;
     let together =
         state.backups.schedules.get(&work.schedule).and_then(|schedule| schedule.together.as_ref());
-    if together.is_some_and(is_its) && job.end.is_some_and(|end| end.outcome() == Outcome::Done) {
+    if together.is_some_and(is_its) && job.end.is_some_and(|end| end.outcome == Outcome::Done) {
         let schedule = state.backups.schedules.get_mut(&work.schedule).expect("it was found");
         schedule.together.get_or_insert_default().missing -= 1;
     }
@@ -419,8 +421,7 @@ pub(crate) fn make_room(state: &mut ClusterState, pool: PoolId) -> bool {
             .filter(|(_, snapshot)| !snapshot.is_listed() && snapshot.clones == 0)
             .map(|held| held.0);
         let scratch = job.restore().and_then(|restore| restore.tested_by).and(job.volume);
-        let mut volumes =
-            of_snapshot.into_iter().chain(scratch.and_then(|id| state.volume(id.volume())));
+        let mut volumes = of_snapshot.into_iter().chain(scratch.and_then(|id| state.volume(id)));
         volumes.any(|volume| {
             state.replicas_of(volume.part.group_id).any(|replica| replica.pool == pool)
         })
@@ -438,7 +439,7 @@ pub(crate) fn recover(state: &mut ClusterState, skipped: u64) {
     // That log may have made a standby's result its only whole snapshot, so failing must spare it.
     for number in Vec::from_iter(state.backups.open.keys().copied()) {
         let job = state.backups.open.get_mut(&number).expect("it was found");
-        if let Some(Work::Follow(work)) = &mut job.work {
+        if let Work::Follow(work) = &mut job.work {
             work.result = None;
         }
     }

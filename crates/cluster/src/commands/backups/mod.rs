@@ -27,7 +27,7 @@ use crate::error::Error;
 use crate::limits::REPOSITORIES_MAX;
 pub use crate::model::backups::*;
 use crate::model::{ClusterState, Volume, is_name};
-use crate::stored::{StateProblem, Stored, stored_as};
+use crate::stored::{StateProblem, Stored};
 
 #[derive(Clone, Debug, PartialEq, Eq, Stored)]
 #[stored(within = 50, after_load = BackupCommand::check_kind)]
@@ -98,31 +98,15 @@ impl Apply for BackupCommand {
     }
 }
 
-stored_as!(
-    Ask,
-    Finish,
-    Orphan,
-    Release,
-    Report,
-    Repository,
-    Run,
-    Seen,
-    SetSchedule,
-    StandbyCommand,
-    Take
-);
-
 impl BackupCommand {
-    /// Refuses a decoded command whose job or step is of no kind that the command may have.
+    /// Refuses a decoded command that asks for a kind of job which another command makes.
     fn check_kind(self) -> Result<Self, StateProblem> {
-        let is_known = match &self {
-            Self::Ask(ask) => {
-                matches!(ask.job.work, Some(Work::Backup(_) | Work::Edit(_) | Work::Check(_)))
+        match &self {
+            Self::Ask(ask) if ask.job.fills() || ask.job.work == Work::Promote => {
+                Err(StateProblem::UnknownNumber)
             }
-            Self::Standby(command) => command.step.is_some(),
-            _ => true,
-        };
-        is_known.then_some(self).ok_or(StateProblem::UnknownNumber)
+            _ => Ok(self),
+        }
     }
 }
 

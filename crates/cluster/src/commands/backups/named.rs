@@ -3,24 +3,25 @@
 //! Such a caller asks again by name, and keeps the first handle. So the outcome stays until the
 //! backup is deleted: a second cut would be shown as ready under a handle that names nothing.
 
-use prost::Message;
+use ballast_block::VolumeId;
 
 use super::jobs;
 use super::jobs::{Ask, Finish};
 use crate::error::Error;
 use crate::model::{
-    BackupError, ClusterState, Edit, EditWork, End, Handle, Id, Job, NamedBackup, Outcome, Series,
+    BackupError, ClusterState, Edit, EditWork, Handle, Id, Job, NamedBackup, Outcome, Series,
     Snapshot, Work, check_snapshot_name, shortened,
 };
+use crate::stored::Stored;
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Release {
-    #[prost(message, required, tag = "1")]
+    #[stored(1, message)]
     pub handle: Handle,
     /// Of the job that deletes it.
-    #[prost(message, required, tag = "2")]
+    #[stored(2, message)]
     pub job: Id,
-    #[prost(uint64, tag = "3")]
+    #[stored(3, uint64)]
     pub at_ms: u64,
 }
 
@@ -45,7 +46,7 @@ impl NamedBackup {
     }
 
     /// Refuses unless a request for that volume and repository means this backup.
-    pub fn check_same(&self, volume: Id, repository: Id) -> Result<(), Error> {
+    pub fn check_same(&self, volume: VolumeId, repository: Id) -> Result<(), Error> {
         match (self.volume, self.handle.repository) == (volume, repository) {
             true => Ok(()),
             false => Err(BackupError::BackupNameTaken(shortened(&self.name)).into()),
@@ -54,7 +55,7 @@ impl NamedBackup {
 }
 
 fn name_of(job: &Job) -> Option<&String> {
-    if let Work::Backup(work) = job.what() { work.name.as_ref() } else { None }
+    if let Work::Backup(work) = &job.work { work.name.as_ref() } else { None }
 }
 
 /// Whether the job asks for a named backup that was asked for before.
@@ -71,7 +72,7 @@ pub(super) fn add(state: &mut ClusterState, number: u64) {
     let job = &state.backups.open[&number];
     let Some((name, snapshot)) = name_of(job).cloned().zip(job.snapshot()) else { return };
     let repository = state.backups.repositories[&job.repository];
-    let handle = Handle { repository, series: job.series, snapshot: snapshot.0.into() };
+    let handle = Handle { repository, series: job.series, snapshot };
     let volume = job.volume.unwrap_or_default();
     let named = NamedBackup { name, handle, volume, job: number, ..NamedBackup::default() };
     state.backups.named.insert(named.name.clone(), named);
@@ -90,25 +91,23 @@ pub(super) fn release(state: &mut ClusterState, release: &Release) -> Result<boo
         return Ok(false);
     };
     let is_its = |series: &Series| series.id == handle.series;
-    let is_given_up = state.volume(named.volume.volume()).is_some_and(|volume| {
+    let is_given_up = state.volume(named.volume).is_some_and(|volume| {
         volume.series().iter().any(is_its) && !volume.own_series().any(is_its)
     });
     // A repository that was forgotten keeps all that it has, and so does another site's series.
     let repository = state.backups.repository_by(handle.repository);
     let repository = repository.filter(|_| named.was_begun && !is_given_up);
     if let Some(repository) = repository.map(str::to_owned) {
-        let (edit, snapshots) = (Edit::Delete.into(), vec![handle.snapshot]);
-        let work = Some(Work::Edit(EditWork { backups: Vec::new(), edit, snapshots }));
-        let volume = state.volume(named.volume.volume());
+        let (edit, snapshots) = (Edit::Delete, vec![handle.snapshot]);
+        let work = Work::Edit(EditWork { backups: Vec::new(), edit, snapshots });
+        let volume = state.volume(named.volume);
         let name = volume.map_or(&named.name, |volume| &volume.name).clone();
         let (series, volume) = (handle.series, Some(named.volume));
-        let job =
-            Job { id, repository, series, volume, name, work, asked_ms: at_ms, ..Job::default() };
-        jobs::ask(state, Ask { job, ..Default::default() })?;
+        let job = Job { series, volume, name, ..Job::new(id, repository, work, at_ms) };
+        jobs::ask(state, Ask { job, absent: Vec::new(), begins_anew: false })?;
     }
-    let end = End { outcome: Outcome::Cancelled.into(), at_ms: Some(at_ms), backup: None };
-    let problem = "its backup was deleted".to_owned();
-    jobs::finish(state, Finish { job: named.job, end, problem, ..Finish::default() })?;
+    let finish = Finish::new(named.job, Outcome::Cancelled, Some(at_ms), "its backup was deleted");
+    jobs::finish(state, finish)?;
     state.backups.named.remove(&named.name);
     Ok(true)
 }

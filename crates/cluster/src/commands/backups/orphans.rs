@@ -17,7 +17,7 @@ pub(crate) fn keep(state: &mut ClusterState, id: VolumeId, leaves: impl Fn(&Seri
     for series in volume.own_series().filter(|series| series.last.is_some() && leaves(series)) {
         let Series { repository, id, found, visited_ms, .. } = series.clone();
         let series = Series { repository, id, found, visited_ms, ..Series::default() };
-        let orphan = Orphan { volume: volume.id.0.into(), name: volume.name.clone(), series };
+        let orphan = Orphan { volume: volume.id, name: volume.name.clone(), series };
         state.backups.orphans.insert(orphan.key(), orphan);
     }
 }
@@ -40,23 +40,23 @@ pub(super) fn adopt(state: &mut ClusterState, orphan: Orphan) -> Result<bool, Er
 }
 
 /// The series with backups that this cluster checks, each with its volume's id and name.
-pub fn checked(state: &ClusterState) -> impl Iterator<Item = (Id, &str, &Series)> {
-    fn of_volume(volume: &Volume) -> impl Iterator<Item = (Id, &str, &Series)> {
+pub fn checked(state: &ClusterState) -> impl Iterator<Item = (VolumeId, &str, &Series)> {
+    fn of_volume(volume: &Volume) -> impl Iterator<Item = (VolumeId, &str, &Series)> {
         let made = volume.own_series().filter(|series| series.last.is_some());
-        made.map(|series| (volume.id.0.into(), &*volume.name, series))
+        made.map(|series| (volume.id, &*volume.name, series))
     }
     state.volumes().flat_map(of_volume).chain(orphans(state))
 }
 
 /// Those of them that no live volume has.
-pub fn of_no_live_volume(state: &ClusterState) -> impl Iterator<Item = (Id, &str, &Series)> {
+pub fn of_no_live_volume(state: &ClusterState) -> impl Iterator<Item = (VolumeId, &str, &Series)> {
     let deleted = state.volumes().filter(|volume| !volume.is_live());
     let kept = deleted.flat_map(|volume| {
-        volume.own_series().map(move |series| (volume.id.0.into(), &*volume.name, series))
+        volume.own_series().map(move |series| (volume.id, &*volume.name, series))
     });
     kept.chain(orphans(state))
 }
 
-fn orphans(state: &ClusterState) -> impl Iterator<Item = (Id, &str, &Series)> {
+fn orphans(state: &ClusterState) -> impl Iterator<Item = (VolumeId, &str, &Series)> {
     state.backups.orphans.values().map(|orphan| (orphan.volume, &*orphan.name, &orphan.series))
 }

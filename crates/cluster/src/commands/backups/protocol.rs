@@ -7,57 +7,53 @@ use std::ops::Range;
 use ballast_block::changed::{ChangedPage, ChangedRun};
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::{ClusterId, SnapshotId, VolumeId};
 use bytes::Bytes;
-use prost::{Enumeration, Message, Oneof};
+use prost::{Enumeration, Message};
 
 use super::jobs::{Finish, Report};
-use crate::model::{BackupId, Content, Gap, Id, Job, Keep};
+use crate::model::{AsId, BackupId, Gap, Id, Job, Keep, SnapshotContent};
+use crate::stored::{Record, Stored, stored_as};
 
-#[derive(Clone, PartialEq, Message)]
-struct Request {
-    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
-    call: Option<Call>,
-}
-
-#[derive(Clone, PartialEq, Oneof)]
+#[derive(Clone, Debug, PartialEq, Stored)]
 pub enum Call {
     /// Tells the cluster of a repository.
-    #[prost(message, tag = "1")]
+    #[stored(1, message)]
     Register(Register),
     /// Waits for a job, or takes one.
-    #[prost(message, tag = "2")]
+    #[stored(2, message)]
     Offer(Offer),
     /// Says that the job goes on. The answer comes through the cluster's log.
-    #[prost(message, tag = "3")]
+    #[stored(3, message)]
     Report(Report),
-    #[prost(message, tag = "4")]
+    #[stored(4, message)]
     Finish(Finish),
     /// Asks for a page of the snapshot's changes.
-    #[prost(message, tag = "5")]
+    #[stored(5, message)]
     Changes(Changes),
-    #[prost(message, tag = "6")]
+    #[stored(6, message)]
     Read(Read),
-    #[prost(message, tag = "7")]
+    #[stored(7, message)]
     Write(Write),
     /// Waits for the questions that users put to this node.
-    #[prost(message, tag = "8")]
+    #[stored(8, message)]
     Listen(Listen),
     /// Answers one, at that node.
-    #[prost(message, tag = "9")]
+    #[stored(9, message)]
     Tell(Listing),
     /// Asks how fast the job may read its snapshot without slowing hosts.
-    #[prost(message, tag = "10")]
+    #[stored(10, message)]
     AskRate(AskRate),
 }
 
 impl Call {
     pub fn into_bytes(self) -> Bytes {
-        Request { call: Some(self) }.encode_to_vec().into()
+        self.store().encode_to_vec().into()
     }
 
     /// `None` if it is malformed, or of a newer version.
     pub fn from_bytes(bytes: Bytes) -> Option<Self> {
-        Request::decode(bytes).ok()?.call
+        Self::load(Message::decode(bytes).ok()?).ok()
     }
 
     /// The job whose blocks it is about.
@@ -74,117 +70,117 @@ impl Call {
 }
 
 /// Has the field that its call asks for.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Stored)]
 pub struct Answer {
     /// The job has ended, or is another worker's.
-    #[prost(bool, tag = "1")]
+    #[stored(1, bool)]
     pub is_over: bool,
     /// The repository is known; a job is due.
-    #[prost(bool, tag = "2")]
+    #[stored(2, bool)]
     pub yes: bool,
-    #[prost(message, optional, boxed, tag = "3")]
+    #[stored(3, message)]
     pub assignment: Option<Box<Assignment>>,
     /// Absent if the volume does not know its changes since the last backup.
-    #[prost(message, optional, tag = "4")]
+    #[stored(4, message)]
     pub changes: Option<Page>,
-    #[prost(message, optional, tag = "5")]
+    #[stored(5, message)]
     pub blocks: Option<Blocks>,
-    #[prost(message, repeated, tag = "6")]
+    #[stored(6, message)]
     pub questions: Vec<Question>,
     /// Bytes a second; absent for any rate.
-    #[prost(uint64, optional, tag = "7")]
+    #[stored(7, uint64)]
     pub rate: Option<u64>,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Stored)]
 pub struct Register {
-    #[prost(string, tag = "1")]
+    #[stored(1, string)]
     pub name: String,
     /// Without one, it only asks whether the name is known.
-    #[prost(message, optional, tag = "2")]
+    #[stored(2, message)]
     pub id: Option<Id>,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Stored)]
 pub struct Offer {
-    #[prost(string, tag = "1")]
+    #[stored(1, string)]
     pub worker: String,
-    #[prost(string, repeated, tag = "2")]
+    #[stored(2, string)]
     pub repositories: Vec<String>,
     /// Only a call that does not wait takes a job: one that waits may outlive its worker.
-    #[prost(bool, tag = "3")]
+    #[stored(3, bool)]
     pub takes: bool,
     /// Those of the repositories that it may not change.
-    #[prost(string, repeated, tag = "4")]
+    #[stored(4, string)]
     pub read_only: Vec<String>,
 }
 
 /// A job, with all that its worker needs to know.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, PartialEq, Stored)]
 pub struct Assignment {
     /// It has its holder.
-    #[prost(message, required, tag = "1")]
+    #[stored(1, message)]
     pub job: Job,
-    #[prost(message, required, tag = "2")]
+    #[stored(2, message)]
     pub repository: Id,
-    #[prost(message, required, tag = "3")]
-    pub cluster: Id,
+    #[stored(3, message, with = AsId)]
+    pub cluster: ClusterId,
     /// The volume's last backup in the series. The catalog must be at least as new.
-    #[prost(message, optional, tag = "4")]
+    #[stored(4, message)]
     pub last: Option<BackupId>,
     /// Of the job's snapshot.
-    #[prost(message, optional, tag = "5")]
+    #[stored(5, message)]
     pub cut: Option<Cut>,
     /// What the job's schedule keeps, by the days of `zone`.
-    #[prost(message, optional, tag = "6")]
+    #[stored(6, message)]
     pub keep: Option<Keep>,
-    #[prost(string, tag = "7")]
+    #[stored(7, string)]
     pub zone: String,
     /// The backups that are being restored, which it keeps too.
-    #[prost(message, repeated, tag = "8")]
+    #[stored(8, message)]
     pub in_use: Vec<BackupId>,
     /// See [`super::Series::takes_over`].
-    #[prost(bool, tag = "9")]
+    #[stored(9, bool)]
     pub takes_over: bool,
     /// How long ago the job was asked for.
-    #[prost(uint64, tag = "10")]
+    #[stored(10, uint64)]
     pub age_ms: u64,
     /// See [`super::orphans`].
-    #[prost(bool, tag = "11")]
+    #[stored(11, bool)]
     pub is_orphan: bool,
     /// The times of backups that don't count for `keep`, because their groups lack another.
-    #[prost(message, repeated, tag = "30")]
+    #[stored(30, message)]
     pub gaps: Vec<Gap>,
     /// The series of the schedule's other volumes, if it cuts them as one group.
-    #[prost(message, repeated, tag = "31")]
+    #[stored(31, message)]
     pub others: Vec<Id>,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Stored)]
 pub struct Cut {
-    #[prost(uint64, tag = "1")]
+    #[stored(1, uint64)]
     pub size_bytes: u64,
-    #[prost(uint64, tag = "2")]
+    #[stored(2, uint64)]
     pub time_ms: u64,
-    #[prost(message, optional, tag = "3")]
-    pub content: Option<Content>,
-    #[prost(bool, tag = "4")]
+    #[stored(3, message, optional)]
+    pub content: SnapshotContent,
+    #[stored(4, bool)]
     pub is_encrypted: bool,
     /// NAMESPACE/NAME of the volume's claim; else empty.
-    #[prost(string, tag = "5")]
+    #[stored(5, string)]
     pub claim: String,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Stored)]
 pub struct Changes {
-    #[prost(uint64, tag = "1")]
+    #[stored(1, uint64)]
     pub job: u64,
-    #[prost(uint64, tag = "2")]
+    #[stored(2, uint64)]
     pub epoch: u64,
-    #[prost(uint64, tag = "3")]
+    #[stored(3, uint64)]
     pub from: u64,
     /// Otherwise it asks for all data.
-    #[prost(bool, tag = "4")]
+    #[stored(4, bool)]
     pub since_last: bool,
 }
 
@@ -197,39 +193,39 @@ pub struct Page {
     pub end: u64,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Stored)]
 pub struct Read {
-    #[prost(uint64, tag = "1")]
+    #[stored(1, uint64)]
     pub job: u64,
-    #[prost(uint64, tag = "2")]
+    #[stored(2, uint64)]
     pub epoch: u64,
     /// The blocks of the job's snapshot, from block 0.
-    #[prost(message, required, tag = "3")]
+    #[stored(3, message)]
     pub blocks: Page,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Stored)]
 pub struct AskRate {
-    #[prost(uint64, tag = "1")]
+    #[stored(1, uint64)]
     pub job: u64,
-    #[prost(uint64, tag = "2")]
+    #[stored(2, uint64)]
     pub epoch: u64,
     /// The worker's: a job in another one gains nothing if this backup ends sooner.
-    #[prost(string, repeated, tag = "3")]
+    #[stored(3, string)]
     pub repositories: Vec<String>,
     /// Those of them that it may only read.
-    #[prost(string, repeated, tag = "4")]
+    #[stored(4, string)]
     pub read_only: Vec<String>,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Stored)]
 pub struct Write {
-    #[prost(uint64, tag = "1")]
+    #[stored(1, uint64)]
     pub job: u64,
-    #[prost(uint64, tag = "2")]
+    #[stored(2, uint64)]
     pub epoch: u64,
     /// Holes only for a standby.
-    #[prost(message, required, tag = "3")]
+    #[stored(3, message)]
     pub blocks: Blocks,
 }
 
@@ -250,36 +246,36 @@ pub struct Blocks {
     pub differs: Option<u64>,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Stored)]
 pub struct Listen {
-    #[prost(string, tag = "1")]
+    #[stored(1, string)]
     pub worker: String,
-    #[prost(string, repeated, tag = "2")]
+    #[stored(2, string)]
     pub repositories: Vec<String>,
     /// The questions that it has got before.
-    #[prost(fixed64, repeated, tag = "3")]
+    #[stored(3, fixed64)]
     pub known: Vec<u64>,
     /// As in an [`Offer`].
-    #[prost(string, repeated, tag = "4")]
+    #[stored(4, string)]
     pub read_only: Vec<String>,
 }
 
 /// Asks which backups a text names.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Stored)]
 pub struct Question {
-    #[prost(fixed64, tag = "1")]
+    #[stored(1, fixed64)]
     pub id: u64,
-    #[prost(string, tag = "2")]
+    #[stored(2, string)]
     pub repository: String,
-    #[prost(message, required, tag = "3")]
+    #[stored(3, message)]
     pub repository_id: Id,
     /// Such as `db` or `db@latest`; for a list it may be empty.
-    #[prost(string, tag = "4")]
+    #[stored(4, string)]
     pub text: String,
-    #[prost(enumeration = "Purpose", tag = "5")]
-    pub purpose: i32,
+    #[stored(5, enumeration)]
+    pub purpose: Purpose,
     /// A list goes on behind this series.
-    #[prost(message, optional, tag = "6")]
+    #[stored(6, message)]
     pub after: Option<Id>,
 }
 
@@ -302,71 +298,81 @@ pub enum Purpose {
     Follow = 6,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Stored)]
 pub struct Listing {
-    #[prost(fixed64, tag = "1")]
+    #[stored(1, fixed64)]
     pub question: u64,
-    #[prost(message, repeated, tag = "2")]
+    #[stored(2, message)]
     pub series: Vec<ListedSeries>,
     /// The `after` of the next page, if there is one.
-    #[prost(message, optional, tag = "3")]
+    #[stored(3, message)]
     pub next: Option<Id>,
     /// Why there is no list.
-    #[prost(string, tag = "4")]
+    #[stored(4, string)]
     pub problem: String,
     /// The problem is that the text names nothing, or too much.
-    #[prost(bool, tag = "5")]
+    #[stored(5, bool)]
     pub is_unknown: bool,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Stored)]
 pub struct ListedSeries {
-    #[prost(message, required, tag = "1")]
+    #[stored(1, message)]
     pub id: Id,
-    #[prost(string, tag = "2")]
+    #[stored(2, string)]
     pub name: String,
     /// The cluster that adds to it; none for imported images.
-    #[prost(message, optional, tag = "3")]
-    pub cluster: Option<Id>,
-    #[prost(message, repeated, tag = "4")]
+    #[stored(3, message, optional, with = AsId)]
+    pub cluster: Option<ClusterId>,
+    #[stored(4, message)]
     pub backups: Vec<ListedBackup>,
     /// Why newer backups may be missing; else empty.
-    #[prost(string, tag = "5")]
+    #[stored(5, string)]
     pub warning: String,
     /// The volume that adds to it.
-    #[prost(message, optional, tag = "6")]
-    pub volume: Option<Id>,
+    #[stored(6, message, optional, with = AsId)]
+    pub volume: Option<VolumeId>,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Stored)]
 pub struct ListedBackup {
-    #[prost(message, required, tag = "1")]
+    #[stored(1, message)]
     pub id: BackupId,
-    #[prost(message, required, tag = "2")]
+    #[stored(2, message)]
     pub cut: Cut,
-    #[prost(uint64, tag = "3")]
+    #[stored(3, uint64)]
     pub added_bytes: u64,
     /// As `ballast-backup list` shows it.
-    #[prost(string, tag = "4")]
+    #[stored(4, string)]
     pub state: String,
-    #[prost(string, tag = "5")]
+    #[stored(5, string)]
     pub schedule: String,
     /// None for an imported image.
-    #[prost(message, optional, tag = "6")]
-    pub snapshot: Option<Id>,
+    #[stored(6, message, optional, with = AsId)]
+    pub snapshot: Option<SnapshotId>,
     /// It is the series' newest, and its owner has given the series up.
-    #[prost(bool, tag = "7")]
+    #[stored(7, bool)]
     pub is_final: bool,
 }
 
+stored_as!(Page, Blocks);
+
+// A purpose that only newer versions know counts as a list.
+stored_as!(Purpose => i32, |purpose| *purpose as i32, |number| {
+    Ok(Self::try_from(number).unwrap_or_default())
+});
+
 impl Answer {
     pub fn to_bytes(&self) -> Bytes {
-        self.encode_to_vec().into()
+        self.store().encode_to_vec().into()
     }
 
     /// `None` if it is malformed.
     pub fn from_bytes(bytes: Bytes) -> Option<Self> {
-        Self::decode(bytes).ok()
+        let mut record = Record::<Self>::decode(bytes).ok()?;
+        // A kind of job that only newer versions know is no assignment.
+        record.assignment.take_if(|assignment| assignment.job.work.is_none());
+        Self::load(record).ok()
     }
 }
 

@@ -13,9 +13,9 @@ use crate::commands::{Apply, Effect, placement, requests};
 use crate::error::Error;
 use crate::limits::SNAPSHOT_POOL_PERCENT_MAX;
 use crate::model::{
-    BackupError, CheckWork, ClusterState, Content, Edit, End, FollowWork, Id, Job, Lease,
-    LeaseMode, LeaseOwner, Outcome, Profile, Replica, ReplicaState, RestoreTest, RestoreWork,
-    Series, Standby, Volume, VolumeBackups, VolumePhase, Work, shortened,
+    BackupError, CheckWork, ClusterState, Edit, FollowWork, Id, Job, Lease, LeaseMode, LeaseOwner,
+    Outcome, Profile, Replica, ReplicaState, RestoreTest, RestoreWork, Series, Standby, Volume,
+    VolumeBackups, VolumePhase, Work, shortened,
 };
 use crate::stored::{StateProblem, Stored};
 
@@ -44,8 +44,7 @@ pub struct RestoreVolume {
 
 impl RestoreVolume {
     fn check_work(self) -> Result<Self, StateProblem> {
-        let is_restore = matches!(self.job.work, Some(Work::Restore(_) | Work::Follow(_)));
-        is_restore.then_some(self).ok_or(StateProblem::JobMismatch)
+        self.job.fills().then_some(self).ok_or(StateProblem::JobMismatch)
     }
 }
 
@@ -65,7 +64,7 @@ pub(crate) fn begin(state: &mut ClusterState, command: RestoreVolume) -> Result<
     let backup =
         job.restore().map(|restore| restore.backup).or(job.follow().map(|follow| follow.backup));
     let backup = backup.expect("decoding has checked it");
-    let deletes_it = |job: &&Job| matches!(job.what(), Work::Edit(job) if job.edit() != Edit::Undelete && job.backups.contains(&backup));
+    let deletes_it = |job: &&Job| matches!(&job.work, Work::Edit(job) if job.edit != Edit::Undelete && job.backups.contains(&backup));
     if let Some(deletion) = state.backups.open().find(deletes_it) {
         return Err(BackupError::BackupBeingDeleted { job: deletion.number }.into());
     }
@@ -86,8 +85,7 @@ pub(crate) fn begin(state: &mut ClusterState, command: RestoreVolume) -> Result<
         let repository = job.repository.clone();
         backups.standby = Some(Standby { repository, max_age_seconds, ..Standby::default() });
     } else {
-        backups.restoring =
-            Some(jobs::add(state, Job { volume: Some(id.0.into()), name, ..job.clone() }));
+        backups.restoring = Some(jobs::add(state, Job { volume: Some(id), name, ..job.clone() }));
     }
     state.volumes.get_mut(&id).expect("it was made").backups = Some(Box::new(backups));
     if let Some(work) = first {
@@ -106,13 +104,13 @@ pub fn check_request(volume: &Volume, request: Option<Id>) -> Result<(), Error> 
 
 /// Whether a worker may have a job that fills a volume.
 pub(super) fn can_begin(state: &ClusterState, job: &Job) -> bool {
-    let volume = || state.volume(job.volume?.volume());
+    let volume = || state.volume(job.volume?);
     job.restore().is_none_or(|restore| !restore.is_in_doubt)
         && volume().is_some_and(|volume| volume.phase == VolumePhase::Ready)
 }
 
 fn volume_of<'a>(state: &'a mut ClusterState, job: &Job) -> &'a mut Volume {
-    let volume = job.volume.and_then(|id| state.volumes.get_mut(&id.volume()));
+    let volume = job.volume.and_then(|id| state.volumes.get_mut(&id));
     volume.expect("a restore's volume stays until it has ended")
 }
 
@@ -134,7 +132,7 @@ pub(super) fn release(volume: &mut Volume) {
 
 pub(super) fn doubt(state: &mut ClusterState, number: u64) {
     let job = state.backups.open.get_mut(&number).expect("the caller found it");
-    if let Some(Work::Restore(work)) = &mut job.work {
+    if let Work::Restore(work) = &mut job.work {
         (work.is_in_doubt, job.holder) = (true, None);
     }
     let job = job.clone();
@@ -147,13 +145,12 @@ pub(super) fn end(state: &mut ClusterState, job: &Job) {
     release(volume);
     volume.backups.as_mut().expect("it was restoring").restoring = None;
     let (id, tested_by) = (volume.id, job.restore().and_then(|restore| restore.tested_by));
-    if tested_by.is_some() || !matches!(end.outcome(), Outcome::Done | Outcome::Damaged) {
+    if tested_by.is_some() || !matches!(end.outcome, Outcome::Done | Outcome::Damaged) {
         state.begin_removal(id);
     }
-    let source =
-        tested_by.and_then(|id| state.snapshot(id.snapshot())).map(|(volume, _)| volume.id);
+    let source = tested_by.and_then(|id| state.snapshot(id)).map(|(volume, _)| volume.id);
     // Only a worker's verdict says anything of the backup, and only that has a time.
-    if let Some(at_ms) = end.at_ms.filter(|_| end.outcome() != Outcome::Cancelled)
+    if let Some(at_ms) = end.at_ms.filter(|_| end.outcome != Outcome::Cancelled)
         && let Some(series) = jobs::series_of(state, source, job)
     {
         let seconds = at_ms.saturating_sub(job.begun_ms.unwrap_or(at_ms)) / 1000;
@@ -166,7 +163,7 @@ pub(super) fn end(state: &mut ClusterState, job: &Job) {
 pub(super) fn have_checked(state: &mut ClusterState, restore: &Job, work: CheckWork) {
     let is_its =
         |repository: &String, series| (repository, series) == (&restore.repository, restore.series);
-    let work = Some(Work::Check(work));
+    let work = Work::Check(work);
     if state.backups.open().any(|job| is_its(&job.repository, job.series) && job.work == work) {
         return;
     }
@@ -175,10 +172,8 @@ pub(super) fn have_checked(state: &mut ClusterState, restore: &Job, work: CheckW
         .find(|volume| volume.own_series().any(|series| is_its(&series.repository, series.id)));
     let (id, repository) = (restore.id.derive("check"), restore.repository.clone());
     let asked_ms = restore.end.and_then(|end| end.at_ms).unwrap_or(restore.asked_ms);
-    if let Some(job) = owner.map(|volume| {
-        jobs::of_volume(Job { id, repository, work, asked_ms, ..Job::default() }, volume)
-    }) {
-        jobs::add(state, job);
+    if let Some(volume) = owner {
+        jobs::add(state, jobs::of_volume(Job::new(id, repository, work, asked_ms), volume));
     }
 }
 
@@ -188,15 +183,13 @@ pub(crate) fn cancel(state: &mut ClusterState, volume: VolumeId) -> Result<bool,
     else {
         return Ok(false);
     };
-    let end = End { outcome: Outcome::Cancelled.into(), ..End::default() };
-    let problem = "its volume was deleted".to_owned();
-    jobs::finish(state, Finish { job, end, problem, ..Finish::default() })
+    jobs::finish(state, Finish::new(job, Outcome::Cancelled, None, "its volume was deleted"))
 }
 
 /// Ends the restores whose volumes have no replica left, and so will never have a leader.
 pub(crate) fn note_lost_pool(state: &mut ClusterState) {
     jobs::fail_all(state, "the pools of its volume are lost", |state, job| {
-        let volume = job.restore().and(job.volume).and_then(|id| state.volume(id.volume()));
+        let volume = job.restore().and(job.volume).and_then(|id| state.volume(id));
         let is_lost = |replica: &Replica| {
             !matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready)
         };
@@ -208,19 +201,18 @@ pub(crate) fn note_lost_pool(state: &mut ClusterState) {
 pub(super) fn test_if_due(state: &mut ClusterState, backup: &Job, absent: &[NodeId]) {
     let Some((at_ms, test)) = due_test(state, backup) else { return };
     let begun = scratch_for(state, test, absent).and_then(|command| begin(state, command));
-    let source = backup.volume.map(Id::volume);
-    if let (Err(error), Some(series)) = (begun, jobs::series_of(state, source, backup)) {
+    if let (Err(error), Some(series)) = (begun, jobs::series_of(state, backup.volume, backup)) {
         let problem = shortened(&format!("no scratch volume could be made: {error}"));
         series.test = Some(RestoreTest { at_ms, seconds: 0, problem });
     }
 }
 
 fn due_test(state: &ClusterState, backup: &Job) -> Option<(u64, Job)> {
-    let (Work::Backup(work), end) = (backup.what(), backup.end?) else { return None };
+    let (Work::Backup(work), end) = (&backup.work, backup.end?) else { return None };
     let period_ms = state.backups.schedules.get(&work.schedule)?.test_seconds? * 1000;
     let (volume, snapshot) = state.snapshot(backup.snapshot()?)?;
     let last = volume.backups.as_ref()?.series_in(&backup.repository)?.test.as_ref();
-    let at_ms = end.at_ms.filter(|_| end.outcome() == Outcome::Done)?;
+    let at_ms = end.at_ms.filter(|_| end.outcome == Outcome::Done)?;
     let is_recent =
         |test: &RestoreTest| test.problem.is_empty() && test.at_ms.abs_diff(at_ms) < period_ms;
     let is_running = |job: &Job| job.series == backup.series && job.restore().is_some();
@@ -229,20 +221,20 @@ fn due_test(state: &ClusterState, backup: &Job) -> Option<(u64, Job)> {
     }
     let work = RestoreWork {
         backup: end.backup?,
-        content: Content::of(&snapshot.content),
+        content: snapshot.content.clone(),
         tested_by: work.snapshot,
         ..RestoreWork::default()
     };
-    let (id, repository) = (backup.id.derive("test"), backup.repository.clone());
-    let (work, series) = (Some(Work::Restore(work)), backup.series);
-    Some((at_ms, Job { id, repository, series, work, asked_ms: at_ms, ..Job::default() }))
+    let job =
+        Job::new(backup.id.derive("test"), backup.repository.clone(), Work::Restore(work), at_ms);
+    Some((at_ms, Job { series: backup.series, ..job }))
 }
 
 /// A volume of one replica, on a pool that it would not fill.
 fn scratch_for(state: &ClusterState, job: Job, absent: &[NodeId]) -> Result<RestoreVolume, Error> {
     let (source, snapshot) = job.snapshot().and_then(|id| state.snapshot(id)).expect("it is held");
     let create = CreateVolume {
-        volume: job.id.volume(),
+        volume: VolumeId(job.id.uuid()),
         name: format!("restore-test-{}", &job.id.uuid().simple().to_string()[..12]),
         size_bytes: snapshot.size_bytes,
         replicas: 1,

@@ -6,46 +6,46 @@
 use std::collections::BTreeSet;
 
 use ballast_block::limits::NAME_BYTES_MAX;
-use ballast_block::{SnapshotId, VolumeId};
-use prost::Message;
+use ballast_block::{NodeId, SnapshotId, VolumeId};
 
 use super::calendar::{self, Calendar};
 use super::{jobs, together};
 use crate::error::Error;
 use crate::limits::{SCHEDULED_SNAPSHOTS_MAX, SCHEDULES_MAX};
 use crate::model::{
-    BackupError, BackupWork, ClusterState, Id, Job, Listing, Schedule, Seen, Snapshot, Volume,
-    Work, check_schedule_name, check_schedule_names, shortened,
+    AsId, BackupError, BackupWork, ClusterState, Id, Job, Listing, Schedule, Seen, Snapshot,
+    Volume, Work, check_schedule_name, check_schedule_names, shortened,
 };
+use crate::stored::Stored;
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct SetSchedule {
     /// Its revision is the one that the sender saw; 0 if there was no such schedule.
-    #[prost(message, required, tag = "1")]
+    #[stored(1, message)]
     pub schedule: Schedule,
-    #[prost(message, repeated, tag = "2")]
-    pub joining: Vec<Id>,
-    #[prost(message, repeated, tag = "3")]
-    pub leaving: Vec<Id>,
+    #[stored(2, message, repeated, with = AsId)]
+    pub joining: Vec<VolumeId>,
+    #[stored(3, message, repeated, with = AsId)]
+    pub leaving: Vec<VolumeId>,
 }
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Run {
-    #[prost(message, required, tag = "1")]
+    #[stored(1, message)]
     pub schedule: Seen,
     /// Its new [`Schedule::done_ms`].
-    #[prost(uint64, tag = "2")]
+    #[stored(2, uint64)]
     pub done_ms: u64,
     /// `None` only sets that.
-    #[prost(uint64, optional, tag = "3")]
+    #[stored(3, uint64)]
     pub at_ms: Option<u64>,
     /// The ids of snapshots and jobs derive from it.
-    #[prost(message, required, tag = "4")]
+    #[stored(4, message)]
     pub random: Id,
-    #[prost(uint32, repeated, tag = "5")]
-    pub absent: Vec<u32>,
+    #[stored(5, uint32)]
+    pub absent: Vec<NodeId>,
     /// Why the state takes no more snapshots or jobs; empty if it does.
-    #[prost(string, tag = "6")]
+    #[stored(6, string)]
     pub no_room: String,
 }
 
@@ -85,14 +85,14 @@ pub(super) fn set(state: &mut ClusterState, command: SetSchedule) -> Result<bool
         None => {}
     }
     for id in &joining {
-        let volume = state.usable(id.volume())?;
+        let volume = state.usable(*id)?;
         let names = volume.profile.schedules.iter().chain([&name]).cloned().collect();
         check_schedule_names(&volume.name, &names)?;
     }
     for (id, joins) in
         joining.iter().map(|id| (id, true)).chain(leaving.iter().map(|id| (id, false)))
     {
-        let Some(volume) = state.volumes.get_mut(&id.volume()) else { continue };
+        let Some(volume) = state.volumes.get_mut(id) else { continue };
         match joins {
             true => volume.profile.schedules.insert(name.clone()),
             false => volume.profile.schedules.remove(&name),
@@ -100,7 +100,7 @@ pub(super) fn set(state: &mut ClusterState, command: SetSchedule) -> Result<bool
     }
     if let Some(mut together) = schedule.together.take() {
         let stays = |volume: &Volume| !schedule.is_for_all && schedule.is_for(volume);
-        together.members.retain(|id| state.volume(id.volume()).is_some_and(stays));
+        together.members.retain(|&id| state.volume(id).is_some_and(stays));
         schedule.together = Some(together);
     }
     schedule.revision = state.revision + 1;
@@ -166,18 +166,12 @@ fn ask_for_backups(
     }
     let work = BackupWork { schedule: run.schedule.name.clone(), ..BackupWork::default() };
     let is_own =
-        |job: &&Job| matches!(job.what(), Work::Backup(other) if other.schedule == work.schedule);
+        |job: &&Job| matches!(&job.work, Work::Backup(other) if other.schedule == work.schedule);
     let busy =
         BTreeSet::from_iter(state.backups.open().filter(is_own).filter_map(|job| job.volume));
-    for volume in volumes.iter().filter(|id| !busy.contains(&id.0.into())) {
+    for volume in volumes.iter().filter(|id| !busy.contains(id)) {
         let (id, repository) = (run.random.derive(&volume.to_string()), repository.to_owned());
-        let job = Job {
-            id,
-            repository,
-            work: Some(Work::Backup(work.clone())),
-            asked_ms,
-            ..Job::default()
-        };
+        let job = Job::new(id, repository, Work::Backup(work.clone()), asked_ms);
         jobs::add(state, jobs::of_volume(job, &state.volumes[volume]));
     }
     Vec::new()
@@ -189,7 +183,7 @@ fn cut_snapshots(
     (run, at_ms): (&Run, u64),
     volumes: &[VolumeId],
 ) -> Vec<String> {
-    let (schedule, absent) = (&run.schedule.name, jobs::nodes(&run.absent));
+    let schedule = &run.schedule.name;
     let mut cut = |id: &VolumeId| -> Result<(), Error> {
         let volume = &state.volumes[id];
         if volume
@@ -201,7 +195,7 @@ fn cut_snapshots(
         }
         let draft =
             state.draft_snapshot(*id, run.random.derive(&id.to_string()).snapshot(), at_ms)?;
-        state.check_fills(*id, &absent)?;
+        state.check_fills(*id, &run.absent)?;
         let name = snapshot_name(state, schedule, &volume.name, at_ms);
         state.ask_group(Snapshot {
             name,

@@ -3,6 +3,8 @@
 //! Apply can't have volumes hold their writes. So a run only notes that a group is owed, and the
 //! cluster group's leader takes it. For backups the members stay hidden, and each gets a job.
 
+use ballast_block::VolumeId;
+
 use super::jobs;
 use crate::error::Error;
 use crate::limits::GROUP_VOLUMES_MAX;
@@ -25,7 +27,7 @@ pub fn other_series(state: &ClusterState, schedule: &Schedule, job: &Job) -> Vec
 /// Skips the time while a job of the last one is open: all volumes must begin together.
 pub(super) fn run(state: &ClusterState, schedule: &mut Schedule) {
     let is_own =
-        |job: &Job| matches!(job.what(), Work::Backup(work) if work.schedule == schedule.name);
+        |job: &Job| matches!(&job.work, Work::Backup(work) if work.schedule == schedule.name);
     if !state.backups.open().any(is_own) {
         let is_owed = state.volumes().any(|volume| schedule.is_for(volume));
         schedule.together.get_or_insert_default().is_owed = is_owed;
@@ -61,20 +63,15 @@ pub(crate) fn settle(
 ) -> Result<(), Error> {
     let mut schedule = state.backups.schedules[name].clone();
     let together = schedule.together.as_mut().expect("it owes a group");
-    let mut gone = Vec::<Id>::new();
+    let mut gone = Vec::<VolumeId>::new();
     if let Some(repository) = &schedule.repository {
         state.backups.repository(repository)?;
         for member in &group.members {
             let snapshot = Some(member.snapshot);
             let work = BackupWork { snapshot, schedule: name.to_owned(), ..BackupWork::default() };
-            let job = Job {
-                id: member.snapshot.derive("backup"),
-                repository: repository.clone(),
-                work: Some(Work::Backup(work)),
-                asked_ms: group.created_at_ms,
-                ..Job::default()
-            };
-            jobs::add(state, jobs::of_volume(job, &state.volumes[&member.volume.volume()]));
+            let id = Id::from(member.snapshot.0).derive("backup");
+            let job = Job::new(id, repository.clone(), Work::Backup(work), group.created_at_ms);
+            jobs::add(state, jobs::of_volume(job, &state.volumes[&member.volume]));
         }
         let cut = Vec::from_iter(group.members.iter().map(|member| member.volume));
         gone.extend(together.members.iter().filter(|id| !cut.contains(id)));
@@ -91,9 +88,8 @@ pub(crate) fn settle(
     Ok(())
 }
 
-fn left_out(state: &ClusterState, schedule: &str, id: Id) -> String {
-    let volume =
-        state.volume(id.volume()).map_or(id.uuid().to_string(), |volume| volume.name.clone());
+fn left_out(state: &ClusterState, schedule: &str, id: VolumeId) -> String {
+    let volume = state.volume(id).map_or(id.to_string(), |volume| volume.name.clone());
     format!(
         "volume {volume} is deleted or demoted, so the backups that were made with it all stay. \
          `ballastctl schedule set {schedule}` lets them expire"

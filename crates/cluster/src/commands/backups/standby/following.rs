@@ -22,11 +22,11 @@ pub(super) fn update(
     command: &StandbyCommand,
     work: FollowWork,
 ) -> Result<bool, Error> {
-    let volume = &state.volumes[&command.volume.volume()];
+    let volume = &state.volumes[&command.volume];
     let Some(standby) = volume.following().filter(|standby| !standby.is_in_doubt) else {
         return Ok(false);
     };
-    let whole = standby.whole.and_then(|whole| volume.snapshots.get(whole.snapshot.snapshot()));
+    let whole = standby.whole.and_then(|whole| volume.snapshots.get(whole.snapshot));
     // A job's lease would keep what the volume held from being cut.
     let is_early = whole.is_some_and(|snapshot| snapshot.phase == SnapshotPhase::Cutting);
     if is_early || state.backups.standby_job(volume.id).is_some() {
@@ -37,9 +37,13 @@ pub(super) fn update(
     let (base, begun) = (standby.whole.filter(|_| is_known), standby.begun.clone());
     let work = FollowWork { base, begun, is_first: false, result: None, ..work };
     let series = volume.standby_series().expect("a standby has one");
-    let (id, repository, series) = (volume.id, series.repository.clone(), series.id);
-    let job =
-        Job { id: command.random, repository, series, asked_ms: command.at_ms, ..Job::default() };
+    let job = Job::new(
+        command.random,
+        series.repository.clone(),
+        Work::Follow(work.clone()),
+        command.at_ms,
+    );
+    let (id, job) = (volume.id, Job { series: series.id, ..job });
     // What a job has met is over only when one is done; what a look has met, now.
     standby_mut(state, id)
         .filter(|standby| standby.begun.is_empty())
@@ -57,8 +61,8 @@ pub(crate) fn add(state: &mut ClusterState, id: VolumeId, job: Job, work: Follow
     }
     let volume = state.volumes.get_mut(&id).expect("the caller found it");
     volume.size_bytes = volume.size_bytes.max(work.size_bytes);
-    let work = Some(Work::Follow(FollowWork { volume_bytes: volume.size_bytes, ..work }));
-    let job = Job { volume: Some(id.0.into()), name: volume.name.clone(), work, ..job };
+    let work = Work::Follow(FollowWork { volume_bytes: volume.size_bytes, ..work });
+    let job = Job { volume: Some(id), name: volume.name.clone(), work, ..job };
     jobs::add(state, job);
 }
 
@@ -67,38 +71,37 @@ pub(super) fn cut(
     command: &StandbyCommand,
     epoch: u64,
 ) -> Result<bool, Error> {
-    let job =
-        state.backups.standby_job(command.volume.volume()).filter(|job| job.is_held_under(epoch));
+    let job = state.backups.standby_job(command.volume).filter(|job| job.is_held_under(epoch));
     let uncut = job
         .and_then(|job| Some((job.number, job.follow().filter(|follow| follow.result.is_none())?)));
     let Some((number, work)) = uncut.map(|(number, work)| (number, work.clone())) else {
         return Ok(false);
     };
     let result = cut_named(state, command, ("standby", work.backup.number.into()))?;
-    let work = FollowWork { result: Some(result.0.into()), ..work };
-    state.backups.open.get_mut(&number).expect("it was found").work = Some(Work::Follow(work));
+    let work = FollowWork { result: Some(result), ..work };
+    state.backups.open.get_mut(&number).expect("it was found").work = Work::Follow(work);
     Ok(true)
 }
 
 /// A job is not done without the snapshot of its result.
 pub(crate) fn judge(state: &ClusterState, job: &Job, finish: &mut Finish) {
     let Some(work) = job.follow() else { return };
-    let result = work.result.and_then(|id| state.snapshot(id.snapshot())).map(|found| found.1);
-    if finish.end.outcome() == Outcome::Done && !result.is_some_and(Snapshot::is_readable) {
-        finish.end.set_outcome(Outcome::Failed);
+    let result = work.result.and_then(|id| state.snapshot(id)).map(|found| found.1);
+    if finish.end.outcome == Outcome::Done && !result.is_some_and(Snapshot::is_readable) {
+        finish.end.outcome = Outcome::Failed;
         finish.problem = "the snapshot of its result was not cut: it is tried again".to_owned();
     }
 }
 
 pub(crate) fn end(state: &mut ClusterState, job: &Job, work: &FollowWork) {
-    let (id, end) = (job.volume.expect("it has one").volume(), job.end.expect("it has ended"));
+    let (id, end) = (job.volume.expect("it has one"), job.end.expect("it has ended"));
     guard(state, id, end.at_ms.unwrap_or(job.asked_ms));
     let standby = standby_mut(state, id).expect("a standby stays one until its job has ended");
-    let Some(snapshot) = work.result.filter(|_| end.outcome() == Outcome::Done) else {
-        if end.outcome() != Outcome::Cancelled {
+    let Some(snapshot) = work.result.filter(|_| end.outcome == Outcome::Done) else {
+        if end.outcome != Outcome::Cancelled {
             standby.problem.clone_from(&job.problem);
         }
-        return work.result.into_iter().for_each(|id| discard(state, id.snapshot()));
+        return work.result.into_iter().for_each(|id| discard(state, id));
     };
     let (before, whole) =
         (standby.whole, Whole { snapshot, time_ms: work.time_ms, is_kept: false });
@@ -109,11 +112,11 @@ pub(crate) fn end(state: &mut ClusterState, job: &Job, work: &FollowWork) {
         ..standby.clone()
     };
     let series = jobs::series_of(state, Some(id), job).expect("a standby has one");
-    series.last = Some(Last { backup: work.backup, snapshot });
+    series.last = Some(Last { backup: work.backup, snapshot: snapshot.0.into() });
     series.found.good_ms = Some(work.time_ms);
     let backups = state.volumes.get_mut(&id).and_then(|volume| volume.backups.as_mut());
     backups.expect("it is a standby").restored_number = work.backup.number;
     if let Some(before) = before.filter(|whole| !whole.is_kept) {
-        discard(state, before.snapshot.snapshot());
+        discard(state, before.snapshot);
     }
 }

@@ -9,84 +9,83 @@ pub(super) mod following;
 pub(crate) mod switching;
 
 use ballast_block::limits::NAME_BYTES_MAX;
-use ballast_block::{Epoch, SnapshotId, VolumeId};
-use prost::{Message, Oneof};
+use ballast_block::{Epoch, NodeId, SnapshotId, VolumeId};
 
 use super::{jobs, restores};
 use crate::error::Error;
 use crate::model::{
-    BackupError, ClusterState, FollowWork, Id, Lease, LeaseMode, LeaseOwner, Listing, PromoteWork,
-    Series, Snapshot, Standby, Volume, VolumePhase, shortened,
+    AsId, BackupError, ClusterState, FollowWork, Id, Lease, LeaseMode, LeaseOwner, Listing, Series,
+    Snapshot, Standby, Volume, VolumePhase, shortened,
 };
+use crate::stored::Stored;
 
 /// The host of the lease that keeps hosts out.
 const HOST: &str = "standby";
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub struct StandbyCommand {
-    #[prost(message, required, tag = "1")]
-    pub volume: Id,
+    #[stored(1, message, with = AsId)]
+    pub volume: VolumeId,
     /// The volume's, as the sender saw it. Each change of its part raises that.
-    #[prost(uint64, tag = "2")]
+    #[stored(2, uint64)]
     pub lease_revision: u64,
     /// The id of the job or the snapshot that it makes.
-    #[prost(message, required, tag = "3")]
+    #[stored(3, message)]
     pub random: Id,
-    #[prost(uint64, tag = "4")]
+    #[stored(4, uint64)]
     pub at_ms: u64,
     /// For a demotion: the nodes whose pools' fill is not known to be current.
-    #[prost(uint32, repeated, tag = "12")]
-    pub absent: Vec<u32>,
-    /// Always present.
-    #[prost(oneof = "Step", tags = "5, 6, 7, 8, 9, 10, 11")]
-    pub step: Option<Step>,
+    #[stored(12, uint32)]
+    pub absent: Vec<NodeId>,
+    #[stored(5..=11)]
+    pub step: Step,
 }
 
-#[derive(Clone, PartialEq, Eq, Oneof)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub enum Step {
     /// Ends the volume's writes, and asks for a final backup in this repository.
-    #[prost(string, tag = "5")]
+    #[stored(5, string)]
     Demote(String),
     /// Makes it a standby.
-    #[prost(message, tag = "6")]
+    #[stored(6, message)]
     Follow(Followed),
     /// Asks for a job, unless it has one.
-    #[prost(message, tag = "7")]
+    #[stored(7, message)]
     Update(FollowWork),
     /// The job that is held under this epoch has written all: cuts its result.
-    #[prost(uint64, tag = "8")]
+    #[stored(8, uint64)]
     Cut(u64),
     /// Asks for a job that promotes it, unless it has one.
-    #[prost(message, tag = "9")]
-    Promote(PromoteWork),
+    #[stored(9)]
+    Promote,
     /// Promotes it now.
-    #[prost(message, tag = "10")]
+    #[stored(10, message)]
     Force(Forced),
     /// Sets [`Standby::problem`].
-    #[prost(string, tag = "11")]
+    #[stored(11, string)]
     Note(String),
 }
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Followed {
-    #[prost(string, tag = "1")]
+    #[stored(1, string)]
     pub repository: String,
-    #[prost(message, required, tag = "2")]
+    #[stored(2, message)]
     pub series: Id,
-    #[prost(uint64, tag = "3")]
+    #[stored(3, uint64)]
     pub max_age_seconds: u64,
     /// It is in doubt, and its leader has said that a job has half written it.
-    #[prost(bool, tag = "4")]
+    #[stored(4, bool)]
     pub is_half_written: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Forced {
     /// It is in doubt, and its leader has said that the head is whole.
-    #[prost(bool, tag = "1")]
+    #[stored(1, bool)]
     pub keeps_head: bool,
     /// The series stays its owner's.
-    #[prost(bool, tag = "2")]
+    #[stored(2, bool)]
     pub leaves_series: bool,
 }
 
@@ -141,8 +140,8 @@ pub fn takeovers(state: &ClusterState) -> impl Iterator<Item = (&Volume, &Series
 }
 
 pub(super) fn apply(state: &mut ClusterState, command: StandbyCommand) -> Result<bool, Error> {
-    let volume = state.usable(command.volume.volume())?;
-    let step = command.step.clone().expect("decoding has checked it");
+    let volume = state.usable(command.volume)?;
+    let step = command.step.clone();
     if volume.lease_revision != command.lease_revision && !matches!(step, Step::Cut(_)) {
         return Err(BackupError::StandbyMovedOn(volume.name.clone()).into());
     }
@@ -151,7 +150,7 @@ pub(super) fn apply(state: &mut ClusterState, command: StandbyCommand) -> Result
         Step::Follow(followed) => switching::follow(state, &command, followed),
         Step::Update(work) => following::update(state, &command, work),
         Step::Cut(epoch) => following::cut(state, &command, epoch),
-        Step::Promote(_) => switching::ask_to_promote(state, &command),
+        Step::Promote => switching::ask_to_promote(state, &command),
         Step::Force(forced) => switching::force(state, &command, forced),
         Step::Note(problem) => {
             let (standby, problem) = (standby_mut(state, volume.id), shortened(&problem));
@@ -186,7 +185,7 @@ fn cut_named(
     command: &StandbyCommand,
     (word, number): (&str, u64),
 ) -> Result<SnapshotId, Error> {
-    let (id, random) = (command.volume.volume(), command.random.snapshot());
+    let (id, random) = (command.volume, command.random.snapshot());
     // The pools' fill does not matter: a standby must be able to follow, and to fail back.
     let draft = state.draft_snapshot_of_any(id, random, command.at_ms)?;
     let names = (number..).map(|number| {
@@ -226,7 +225,7 @@ pub(crate) fn before_destruction(state: &mut ClusterState, id: VolumeId) {
         backups.standby.take().and_then(|standby| standby.whole).filter(|whole| !whole.is_kept);
     if let Some(snapshot) = whole.map(|whole| whole.snapshot).or(backups.promoted_to.take()) {
         state.volumes.get_mut(&id).expect("it was found").rewrites.abandon();
-        discard(state, snapshot.snapshot());
+        discard(state, snapshot);
     }
 }
 

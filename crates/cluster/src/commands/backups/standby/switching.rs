@@ -11,8 +11,8 @@ use crate::commands::backups::{jobs, orphans, restores};
 use crate::commands::snapshots::rewrites;
 use crate::error::Error;
 use crate::model::{
-    BackupError, BackupId, BackupWork, ClusterState, Found, Id, Job, Outcome, PromoteWork, Series,
-    Standby, Volume, Whole, Work,
+    BackupError, BackupId, BackupWork, ClusterState, Found, Id, Job, Outcome, Series, Standby,
+    Volume, Whole, Work,
 };
 
 fn check_unleased(volume: &Volume) -> Result<(), Error> {
@@ -32,8 +32,8 @@ fn backups_of(
     (volume, repository): (VolumeId, &str),
     such: impl Fn(&BackupWork) -> bool,
 ) -> Vec<u64> {
-    let is_its = |job: &&Job| job.volume == Some(volume.0.into()) && job.repository == repository;
-    let is_such = |job: &&Job| matches!(job.what(), Work::Backup(work) if such(work));
+    let is_its = |job: &&Job| job.volume == Some(volume) && job.repository == repository;
+    let is_such = |job: &&Job| matches!(&job.work, Work::Backup(work) if such(work));
     state.backups.open().filter(is_its).filter(is_such).map(|job| job.number).collect()
 }
 
@@ -42,7 +42,7 @@ pub(super) fn demote(
     command: &StandbyCommand,
     repository: String,
 ) -> Result<bool, Error> {
-    let id = command.volume.volume();
+    let id = command.volume;
     let volume = &state.volumes[&id];
     check_unleased(volume)?;
     if volume
@@ -51,14 +51,9 @@ pub(super) fn demote(
     {
         volume.check_no_standby()?;
     }
-    let job = Job {
-        id: command.random,
-        repository: repository.clone(),
-        volume: Some(command.volume),
-        work: Some(Work::Backup(BackupWork { is_final: true, ..BackupWork::default() })),
-        asked_ms: command.at_ms,
-        ..Job::default()
-    };
+    let work = Work::Backup(BackupWork { is_final: true, ..BackupWork::default() });
+    let job = Job::new(command.random, repository.clone(), work, command.at_ms);
+    let job = Job { volume: Some(id), ..job };
     if !jobs::ask(state, Ask { job, absent: command.absent.clone(), begins_anew: false })? {
         return Ok(false);
     }
@@ -78,7 +73,7 @@ pub(super) fn follow(
     command: &StandbyCommand,
     Followed { repository, series, max_age_seconds, is_half_written }: Followed,
 ) -> Result<bool, Error> {
-    let id = command.volume.volume();
+    let id = command.volume;
     let volume = &state.volumes[&id];
     state.backups.repository(&repository)?;
     check_unleased(volume)?;
@@ -104,7 +99,7 @@ pub(super) fn follow(
             (standby.whole.map(|whole| Whole { is_kept: true, ..whole }), begun)
         }
         None => {
-            let snapshot = cut_named(state, command, ("before-follow", 1))?.0.into();
+            let snapshot = cut_named(state, command, ("before-follow", 1))?;
             (Some(Whole { snapshot, time_ms: command.at_ms, is_kept: true }), Vec::new())
         }
     };
@@ -144,7 +139,7 @@ pub(super) fn ask_to_promote(
     state: &mut ClusterState,
     command: &StandbyCommand,
 ) -> Result<bool, Error> {
-    let volume = &state.volumes[&command.volume.volume()];
+    let volume = &state.volumes[&command.volume];
     let Some(series) =
         volume.standby_series().filter(|_| state.backups.standby_job(volume.id).is_none())
     else {
@@ -154,28 +149,26 @@ pub(super) fn ask_to_promote(
     if volume.standby().is_some_and(|standby| standby.is_in_doubt) {
         return Err(BackupError::StandbyInDoubt(volume.name.clone()).into());
     }
-    let (id, repository) = (command.random, series.repository.clone());
-    let work = Some(Work::Promote(PromoteWork {}));
-    let job = Job { id, repository, work, asked_ms: command.at_ms, ..Job::default() };
+    let job = Job::new(command.random, series.repository.clone(), Work::Promote, command.at_ms);
     jobs::add(state, jobs::of_volume(job, volume));
     Ok(true)
 }
 
 /// A recovery may have lost the snapshot since the job was asked for.
 pub(crate) fn judge(state: &ClusterState, job: &Job, finish: &mut Finish) {
-    if matches!(job.what(), Work::Promote(_))
-        && finish.end.outcome() == Outcome::Done
-        && let Err(error) = check_whole(&state.volumes[&job.volume.unwrap_or_default().volume()])
+    if matches!(job.work, Work::Promote)
+        && finish.end.outcome == Outcome::Done
+        && let Err(error) = check_whole(&state.volumes[&job.volume.unwrap_or_default()])
     {
-        finish.end.set_outcome(Outcome::Failed);
+        finish.end.outcome = Outcome::Failed;
         finish.problem = error.to_string();
     }
 }
 
 pub(crate) fn end(state: &mut ClusterState, job: &Job) {
     let end = job.end.expect("it has ended");
-    if end.outcome() == Outcome::Done {
-        let id = job.volume.expect("it has one").volume();
+    if end.outcome == Outcome::Done {
+        let id = job.volume.expect("it has one");
         promote(state, id, end.at_ms.unwrap_or(job.asked_ms), None);
     }
 }
@@ -185,7 +178,7 @@ pub(super) fn force(
     command: &StandbyCommand,
     forced: Forced,
 ) -> Result<bool, Error> {
-    let id = command.volume.volume();
+    let id = command.volume;
     let volume = &state.volumes[&id];
     if volume.standby().is_none() {
         return Ok(false);
@@ -250,10 +243,9 @@ pub(crate) fn after_rollback(state: &mut ClusterState, id: VolumeId, asked_ms: u
     for repository in Vec::from_iter(taken) {
         if backups_of(state, (id, &repository), |_| true).is_empty() {
             let job = Id::from(id.0).derive(&format!("{repository} {}", state.revision));
-            let work = Some(Work::Backup(BackupWork::default()));
-            let job = Job { id: job, repository, work, asked_ms, ..Job::default() };
+            let job = Job::new(job, repository, Work::Backup(BackupWork::default()), asked_ms);
             jobs::add(state, jobs::of_volume(job, &state.volumes[&id]));
         }
     }
-    snapshot.into_iter().for_each(|id| discard(state, id.snapshot()));
+    snapshot.into_iter().for_each(|id| discard(state, id));
 }
