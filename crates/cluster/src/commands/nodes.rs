@@ -308,7 +308,9 @@ fn leave(state: &mut ClusterState, node: NodeId, dead: bool) -> Result<Effect, E
                 |id| state.replicas_of(volume.part.group_id).all(|replica| replica.node != id);
             let has_disk = |id| {
                 let mut pools = state.pools_on(id);
-                pools.any(|pool| pool.state != PoolState::Lost && check_disk(pool, volume).is_ok())
+                pools.any(|pool| {
+                    pool.state != PoolState::Lost && check_disk(pool, volume.disks).is_ok()
+                })
             };
             state
                 .nodes()

@@ -11,8 +11,8 @@ use super::creation::CreateVolume;
 use crate::error::Error;
 use crate::limits::{MOVE_POOL_PERCENT_MAX, POOL_PARTNERS_MAX};
 use crate::model::{
-    ClusterState, Condition, Duty, Obstacle, Pool, PoolState, Volume, class_in_words, domains,
-    in_maintenance, offers_base, replica_room,
+    Change, ClusterState, Condition, Duty, Obstacle, Pool, PoolState, Volume, class_in_words,
+    domains, in_maintenance, offers_base, replica_room,
 };
 
 /// A pool's sort key; the lowest is best.
@@ -203,21 +203,19 @@ pub fn excess_partners(state: &ClusterState, pool: PoolId, others: &[PoolId]) ->
 /// all its replicas, or no other node has a suitable pool. For a clone, only the pools of its base
 /// are suitable.
 pub fn choose_further(state: &ClusterState, volume: &Volume) -> Option<(NodeId, PoolId)> {
+    let part = &volume.part;
     // An open change may bring what the volume lacks.
-    let is_complete = volume.part.changes.widening
-        || volume.part.change().is_some_and(|change| {
-            count(volume.part.replicas_after().len()) >= change.replica_count
-        });
-    if is_complete || count(volume.part.replicas.len()) >= volume.replica_count {
+    let is_enough = |change: &Change| count(part.replicas_after().len()) >= change.replica_count;
+    let is_complete = part.changes.widening || part.change().is_some_and(is_enough);
+    if is_complete || count(part.replicas.len()) >= volume.replica_count {
         return None;
     }
-    let has_one = |node: &NodeId| {
-        state.all_replicas_of(volume.part.group_id).any(|replica| replica.node == *node)
-    };
+    let has_one =
+        |node: &NodeId| state.all_replicas_of(part.group_id).any(|replica| replica.node == *node);
     let suits = |pool: &Pool| {
         check_is_open(state, pool, volume).is_ok() && offers_base(state, volume, pool.id)
     };
-    let nodes = candidates(state, suits).remove(&group_of(state, volume.part.shard))?;
+    let nodes = candidates(state, suits).remove(&group_of(state, part.shard))?;
     let free = nodes.into_iter().filter(|(node, _)| !has_one(node));
     let (.., node, pool) = free.flat_map(|(_, ranks)| ranks).min()?;
     Some((node, pool))
@@ -230,14 +228,14 @@ pub fn check_is_open(state: &ClusterState, pool: &Pool, volume: &Volume) -> Resu
         // A clone can only go where its base is.
         _ if volume.held().is_some() => Ok(()),
         Duty::Cordoned | Duty::Draining => Err(Obstacle::Cordoned),
-        Duty::Serving => check_disk(pool, volume),
+        Duty::Serving => check_disk(pool, volume.disks),
     }
 }
 
-/// Whether a pool's disk allows a new replica of `volume`.
-pub fn check_disk(pool: &Pool, volume: &Volume) -> Result<(), Obstacle> {
-    match volume.disks {
-        Some(class) if !pool.disk.is_of(volume.disks) => Err(Obstacle::OtherClass(class)),
+/// Whether a pool's disk allows a new replica of a volume that asks for the class `wanted`.
+pub fn check_disk(pool: &Pool, wanted: Option<DiskClass>) -> Result<(), Obstacle> {
+    match wanted {
+        Some(class) if !pool.disk.is_of(wanted) => Err(Obstacle::OtherClass(class)),
         _ if pool.disk.is_leaving() => Err(Obstacle::Retired),
         _ => Ok(()),
     }

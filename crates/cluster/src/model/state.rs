@@ -267,6 +267,11 @@ impl ClusterState {
         ids.map(|id| &self.replicas[&id])
     }
 
+    /// The pools of the replicas that count.
+    pub fn pools_under(&self, part: &Part) -> impl Iterator<Item = &Pool> {
+        self.replicas_of(part.group_id).map(|replica| &self.pools[&replica.pool])
+    }
+
     /// The shard that runs a replica.
     pub fn place_of(&self, replica: &Replica) -> NodeShard {
         self.pools[&replica.pool].place()

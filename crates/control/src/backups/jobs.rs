@@ -116,8 +116,7 @@ fn no_worker(control: &Control, job: &Job) -> Option<String> {
 /// A restore's writes wait there as a host's do, which its worker can't tell from a slow node.
 fn full_pool(state: &ClusterState, job: &Job) -> Option<String> {
     let volume = state.volume(job.volume.filter(|_| job.fills())?)?;
-    let mut pools =
-        state.replicas_of(volume.part.group_id).filter_map(|replica| state.pool(replica.pool));
+    let mut pools = state.pools_under(&volume.part);
     let full = pools
         .find(|pool| pool.space.used_bytes > pool.space.capacity_bytes / 100 * FULL_PERCENT)?;
     Some(format!(

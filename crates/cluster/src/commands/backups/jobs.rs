@@ -208,10 +208,8 @@ pub(crate) fn check_room(
     absent: &[NodeId],
 ) -> Result<(), Error> {
     let volume = &state.volumes[&id];
-    let pools = state.replicas_of(volume.part.group_id).map(|replica| &state.pools[&replica.pool]);
-    if let Some(pool) =
-        pools.filter(|pool| !absent.contains(&pool.node)).find(|pool| is_too_full(pool))
-    {
+    let mut pools = state.pools_under(&volume.part);
+    if let Some(pool) = pools.find(|pool| !absent.contains(&pool.node) && is_too_full(pool)) {
         let (volume, pool, node) = (volume.name.clone(), pool.id, pool.node);
         return Err(BackupError::PoolTooFullForBackup { volume, pool, node }.into());
     }
@@ -422,9 +420,7 @@ pub(crate) fn make_room(state: &mut ClusterState, pool: PoolId) -> bool {
             .map(|held| held.0);
         let scratch = job.restore().and_then(|restore| restore.tested_by).and(job.volume);
         let mut volumes = of_snapshot.into_iter().chain(scratch.and_then(|id| state.volume(id)));
-        volumes.any(|volume| {
-            state.replicas_of(volume.part.group_id).any(|replica| replica.pool == pool)
-        })
+        volumes.any(|volume| state.pools_under(&volume.part).any(|own| own.id == pool))
     })
 }
 

@@ -7,7 +7,7 @@
 
 use ballast_block::{Feature, PoolId, VolumeId};
 
-use crate::model::{ClusterState, Due, Erasures, Pool, PoolState, Replica, Volume};
+use crate::model::{ClusterState, Due, Erasures, Part, Pool, PoolState, Replica, Volume};
 use crate::stored::Stored;
 
 /// A pool's report that it has erased its dead data.
@@ -37,8 +37,9 @@ pub fn pools_with_plain_data(state: &ClusterState, id: VolumeId) -> impl Iterato
     // Below the level nothing is erased, and nothing is on record.
     let unrecorded = state.volume(id).filter(|volume| was_plain(volume) && !has_erasures(state));
     let is_due = move |pool: &&Pool| match unrecorded {
-        Some(volume) => {
-            has_moved(volume) || replicas(state, volume).any(|replica| replica.pool == pool.id)
+        Some(Volume { part, .. }) => {
+            has_moved(part)
+                || state.all_replicas_of(part.group_id).any(|replica| replica.pool == pool.id)
         }
         None => state.erasures.due_since(id, pool.id).is_some(),
     };
@@ -59,12 +60,8 @@ fn was_plain(volume: &Volume) -> bool {
     volume.encryption.as_ref().is_some_and(|encryption| !encryption.from_birth)
 }
 
-fn has_moved(volume: &Volume) -> bool {
-    volume.part.changes.revision > 0
-}
-
-fn replicas<'a>(state: &'a ClusterState, volume: &Volume) -> impl Iterator<Item = &'a Replica> {
-    state.all_replicas_of(volume.part.group_id)
+fn has_moved(part: &Part) -> bool {
+    part.changes.revision > 0
 }
 
 /// Puts the pools of a volume on record that has just got its first key.
@@ -73,9 +70,9 @@ pub(crate) fn ask(state: &mut ClusterState, id: VolumeId) {
     else {
         return;
     };
-    let since = state.revision + 1;
-    let pools = replicas(state, volume).map(|replica| (replica.pool, since)).collect();
-    let everywhere = has_moved(volume).then_some(since);
+    let (part, since) = (&volume.part, state.revision + 1);
+    let pools = state.all_replicas_of(part.group_id).map(|replica| (replica.pool, since)).collect();
+    let everywhere = has_moved(part).then_some(since);
     if everywhere.is_some() {
         for &pool in state.pools.keys() {
             state.erasures.oldest_due.entry(pool).or_insert(since);

@@ -386,16 +386,15 @@ fn report(
         Stage::Verifying | Stage::Filling | Stage::MovingClones | Stage::Cancelled => {}
     }
     if volume.part.is_switching() {
-        replace_lost(state, volume);
+        replace_lost(state, &volume.part);
     }
     Ok(())
 }
 
 /// Makes up for a replacement pool that started during the switch, and so got no replica of the
 /// volume, nor of its clones.
-fn replace_lost(state: &mut ClusterState, volume: &Volume) {
-    let pools =
-        state.replicas_of(volume.part.group_id).filter_map(|replica| state.pool(replica.pool));
+fn replace_lost(state: &mut ClusterState, part: &Part) {
+    let pools = state.pools_under(part);
     for old in pools.filter(|pool| pool.state == PoolState::Lost).copied().collect::<Vec<_>>() {
         let works = |pool: &&Pool| pool.state == PoolState::Ok;
         let Some(&Pool { id: new, .. }) = state.pools_of(old.node, old.shard).find(works) else {

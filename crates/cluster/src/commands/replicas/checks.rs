@@ -53,7 +53,7 @@ pub(crate) fn check_places(
     let beside = offered(state, &source.part);
     let (mut found, mut obstacles) = (0, Vec::new());
     let suits =
-        |pool: &Pool| placement::check_disk(pool, source).and(check_room(state, pool, bytes));
+        |pool: &Pool| placement::check_disk(pool, source.disks).and(check_room(state, pool, bytes));
     for node in state.nodes().filter(|node| beside.iter().all(|replica| replica.node != node.id)) {
         match fitting(state.pools_on(node.id), suits) {
             _ if clone.absent.contains(&node.id) => {

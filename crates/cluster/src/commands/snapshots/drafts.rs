@@ -13,12 +13,8 @@ impl ClusterState {
     pub fn check_fills(&self, id: VolumeId, absent: &[NodeId]) -> Result<(), Error> {
         let volume = self.usable(id)?;
         let is_excused = |node| self.level.has(Feature::OwnWrites) && absent.contains(&node);
-        for replica in
-            self.replicas_of(volume.part.group_id).filter(|replica| !is_excused(replica.node))
-        {
-            check_fill(volume, &self.pools[&replica.pool])?;
-        }
-        Ok(())
+        let mut pools = self.pools_under(&volume.part).filter(|pool| !is_excused(pool.node));
+        pools.try_for_each(|pool| check_fill(volume, pool))
     }
 
     /// The record of a new hidden snapshot, if the volume may have one. Changes nothing.

@@ -61,11 +61,8 @@ impl Volume {
         absent: &[NodeId],
         remedy: &'static str,
     ) -> Result<(), Error> {
-        let pools =
-            state.replicas_of(self.part.group_id).map(|replica| &state.pools[&replica.pool]);
-        for pool in
-            pools.filter(|pool| pool.state != PoolState::Lost && !absent.contains(&pool.node))
-        {
+        let pools = state.pools_under(&self.part).filter(|pool| pool.state != PoolState::Lost);
+        for pool in pools.filter(|pool| !absent.contains(&pool.node)) {
             let most = pool.space.capacity_bytes / 100 * percent;
             let room_bytes = most.saturating_sub(pool.space.used_bytes);
             if adds_bytes > room_bytes {
