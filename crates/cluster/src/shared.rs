@@ -6,7 +6,7 @@
 
 use std::borrow::Borrow;
 use std::fmt;
-use std::ops::{Deref, DerefMut, Index};
+use std::ops::{Deref, DerefMut, Index, IndexMut};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -127,6 +127,12 @@ impl<K: Ord, V> Index<&K> for SharedMap<K, V> {
 
     fn index(&self, key: &K) -> &V {
         self.get(key).expect("the key is in the map")
+    }
+}
+
+impl<K: Clone + Ord, V: Clone> IndexMut<&K> for SharedMap<K, V> {
+    fn index_mut(&mut self, key: &K) -> &mut V {
+        self.get_mut(key).expect("the key is in the map")
     }
 }
 

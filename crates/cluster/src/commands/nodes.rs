@@ -351,13 +351,7 @@ fn remove(state: &mut ClusterState, node: NodeId) -> Effect {
     for Replica { id, group_id, .. } in state.replicas_on(node).copied().collect::<Vec<_>>() {
         state.replicas.remove(&id);
         let volume = state.volume_groups[&group_id];
-        state
-            .volumes
-            .get_mut(&volume)
-            .expect("it has a group")
-            .part
-            .replicas
-            .retain(|other| *other != id);
+        state.volumes[&volume].part.replicas.retain(|other| *other != id);
     }
     state.pools.retain(|_, pool| pool.node != node);
     state.nodes.remove(&node);

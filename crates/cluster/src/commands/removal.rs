@@ -24,7 +24,7 @@ impl ClusterState {
         let deleted = Snapshot { listing, leases: Vec::new(), group: None, ..snapshot.clone() };
         if deleted.is_needed() {
             // The group has nothing to do yet, but every deletion has a revision.
-            self.volumes.get_mut(&deleted.volume).expect("it was found").snapshot_revision += 1;
+            self.volumes[&deleted.volume].snapshot_revision += 1;
         }
         self.keep_if_needed(deleted);
         group.into_iter().for_each(|group| remove_group_if_empty(self, group));
@@ -49,7 +49,7 @@ impl ClusterState {
 
     /// Frees the name of a volume that ends, unless it has lost it before: it may be another's.
     pub(crate) fn forget(&mut self, id: VolumeId) {
-        let volume = self.volumes.get_mut(&id).expect("the caller found it");
+        let volume = &mut self.volumes[&id];
         if volume.is_live() {
             self.names.remove(&volume.name);
         }
@@ -73,7 +73,7 @@ impl ClusterState {
             self.drop_snapshot(snapshot);
         }
         self.forget(id);
-        let volume = self.volumes.get_mut(&id).expect("the caller found it");
+        let volume = &mut self.volumes[&id];
         volume.goal = Goal::default();
         volume.phase = VolumePhase::Deleting;
         volume.rewrites.abandon();
@@ -174,7 +174,7 @@ fn delete_removed(state: &mut ClusterState, group_id: GroupId) {
     for replica in volume.part.changes.dropped.clone() {
         if state.replicas[&replica].state == ReplicaState::Removed {
             state.replicas.remove(&replica);
-            let volume = state.volumes.get_mut(&id).expect("it was found");
+            let volume = &mut state.volumes[&id];
             volume.part.changes.dropped.retain(|id| *id != replica);
         }
     }

@@ -59,7 +59,7 @@ pub(crate) fn note_rise(state: &mut ClusterState) {
 /// Goes on with the copy's own copy, which its lease has allowed the host to make.
 fn end_if_forfeit(state: &mut ClusterState, mut id: VolumeId, host: &str) {
     while state.volumes[&id].lease(host).is_some() && is_forfeit(state, &state.volumes[&id], host) {
-        let copy = state.volumes.get_mut(&id).expect("it was found");
+        let copy = &mut state.volumes[&id];
         copy.leases.retain(|lease| lease.host != host);
         copy.lease_revision += 1;
         let Some(next) = state.volume_by_name(&copy_name(id, host)) else { return };

@@ -118,7 +118,7 @@ pub(crate) fn take(state: &mut ClusterState, id: VolumeId) -> bool {
     if left_seconds == 0 || volume.phase_for_users() != VolumePhase::Ready {
         return false;
     }
-    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    let volume = &mut state.volumes[&id];
     state.names.remove(&volume.name);
     volume.trashed = Some(Trashed { deleted_at: now, counted_at: now, left_seconds });
     true
@@ -152,7 +152,7 @@ fn restore(
         Some(_) => Err(TrashError::VolumeNameTaken(name).into()),
         None => {
             state.names.insert(name.clone(), id);
-            let volume = state.volumes.get_mut(&id).expect("it was found");
+            let volume = &mut state.volumes[&id];
             (volume.name, volume.trashed) = (name, None);
             let created_at_ms = volume.created_at_ms;
             standby::guard(state, id, created_at_ms);

@@ -137,7 +137,7 @@ impl ClusterState {
             return Err(SnapshotError::VolumeHasSnapshots { volume: volume.name.clone() }.into());
         }
         // Nobody could take it back, and what stays of the volume needs its replicas.
-        self.volumes.get_mut(&id).expect("it was found").end_goal_of_fewer();
+        self.volumes[&id].end_goal_of_fewer();
         if !trash::take(self, id) {
             self.destroy(id);
         }
@@ -154,7 +154,7 @@ impl ClusterState {
     pub(crate) fn behead(&mut self, id: VolumeId) {
         standby::before_destruction(self, id);
         self.forget(id);
-        let volume = self.volumes.get_mut(&id).expect("the caller found it");
+        let volume = &mut self.volumes[&id];
         volume.headless = true;
         volume.rewrites.abandon();
         volume.snapshot_revision += 1;
@@ -245,7 +245,7 @@ fn pass_class_on(state: &mut ClusterState, source: VolumeId, class: Option<DiskC
 /// Gives up what would make the planner begin the open change again, or drop replicas after it.
 /// A goal of more replicas outlives an unrelated move: a claim's class may promise them.
 pub(crate) fn end_goal_with_change(state: &mut ClusterState, id: VolumeId) {
-    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    let volume = &mut state.volumes[&id];
     match volume.part.change() {
         Some(change) if change.motive == Motive::Goal => {
             volume.goal.replicas = None;
@@ -258,7 +258,7 @@ pub(crate) fn end_goal_with_change(state: &mut ClusterState, id: VolumeId) {
 
 /// Also that of its clones, which can't move without it.
 fn end_goal_of_class(state: &mut ClusterState, id: VolumeId) {
-    state.volumes.get_mut(&id).expect("the caller found it").goal.moves_to_class = false;
+    state.volumes[&id].goal.moves_to_class = false;
     let clones = Vec::from_iter(clones_of(state, &state.volumes[&id]).iter().map(|clone| clone.id));
     clones.into_iter().for_each(|clone| end_goal_of_class(state, clone));
 }

@@ -56,7 +56,7 @@ impl ReplicaTable {
     }
 
     pub(crate) fn set_state(&mut self, id: ReplicaId, state: ReplicaState) {
-        let record = self.records.get_mut(&id).expect("the caller found it");
+        let record = &mut self.records[&id];
         let before = *record;
         record.state = state;
         match [before.state, state].map(|state| state == ReplicaState::Removed) {
@@ -109,7 +109,7 @@ impl ReplicaTable {
     }
 
     fn load(&mut self, pool: PoolId) -> &mut Load {
-        self.loads.get_mut(&pool).expect("it has a replica")
+        &mut self.loads[&pool]
     }
 }
 

@@ -385,7 +385,7 @@ impl ClusterState {
 
     /// Adds or replaces a record, and keeps the indexes in step.
     pub(crate) fn put_snapshot(&mut self, snapshot: Snapshot) {
-        let volume = self.volumes.get_mut(&snapshot.volume).expect("the caller found it");
+        let volume = &mut self.volumes[&snapshot.volume];
         let before = volume.snapshots.put(snapshot.clone());
         if before.is_none() {
             self.snapshot_volumes.insert(snapshot.id, snapshot.volume);
@@ -400,7 +400,7 @@ impl ClusterState {
     /// Drops a record in phase deleting.
     pub(crate) fn drop_snapshot(&mut self, id: SnapshotId) {
         let volume = self.snapshot_volumes.remove(&id).expect("the caller found it");
-        self.volumes.get_mut(&volume).expect("it is indexed").snapshots.remove(id);
+        self.volumes[&volume].snapshots.remove(id);
     }
 
     /// A volume that users may change.

@@ -233,7 +233,7 @@ pub(super) fn add(state: &mut ClusterState, job: Job) -> u64 {
         });
         // A volume that had lost the record of its first series continues it.
         state.backups.orphans.remove(&(job.repository.clone(), job.series));
-        let volume = state.volumes.get_mut(&volume).expect("the caller found it");
+        let volume = &mut state.volumes[&volume];
         let all = &mut volume.backups.get_or_insert_default().series;
         if !all
             .iter()
@@ -434,7 +434,7 @@ pub(crate) fn note_lost(state: &mut ClusterState, snapshot: SnapshotId) {
 pub(crate) fn recover(state: &mut ClusterState, skipped: u64) {
     // That log may have made a standby's result its only whole snapshot, so failing must spare it.
     for number in Vec::from_iter(state.backups.open.keys().copied()) {
-        let job = state.backups.open.get_mut(&number).expect("it was found");
+        let job = &mut state.backups.open[&number];
         if let Work::Follow(work) = &mut job.work {
             work.result = None;
         }

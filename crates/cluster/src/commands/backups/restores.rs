@@ -87,7 +87,7 @@ pub(crate) fn begin(state: &mut ClusterState, command: RestoreVolume) -> Result<
     } else {
         backups.restoring = Some(jobs::add(state, Job { volume: Some(id), name, ..job.clone() }));
     }
-    state.volumes.get_mut(&id).expect("it was made").backups = Some(Box::new(backups));
+    state.volumes[&id].backups = Some(Box::new(backups));
     if let Some(work) = first {
         let (base, begun, result) = Default::default();
         following::add(state, id, job, FollowWork { is_first: true, base, begun, result, ..work });
@@ -131,7 +131,7 @@ pub(super) fn release(volume: &mut Volume) {
 }
 
 pub(super) fn doubt(state: &mut ClusterState, number: u64) {
-    let job = state.backups.open.get_mut(&number).expect("the caller found it");
+    let job = &mut state.backups.open[&number];
     if let Work::Restore(work) = &mut job.work {
         (work.is_in_doubt, job.holder) = (true, None);
     }

@@ -120,7 +120,7 @@ pub(super) fn delete(state: &mut ClusterState, seen: &Seen) -> Result<bool, Erro
     let names_it = |volume: &&Volume| volume.profile.schedules.contains(&seen.name);
     let members = Vec::from_iter(state.volumes().filter(names_it).map(|volume| volume.id));
     for id in &members {
-        state.volumes.get_mut(id).expect("it was found").profile.schedules.remove(&seen.name);
+        state.volumes[id].profile.schedules.remove(&seen.name);
     }
     let existed = seen.revision != 0 && state.backups.schedules.remove(&seen.name).is_some();
     Ok(existed || !members.is_empty())

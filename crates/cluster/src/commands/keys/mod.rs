@@ -171,7 +171,7 @@ fn restore(state: &mut ClusterState, Restore { volume, key, asked }: Restore) ->
 }
 
 fn set_key(state: &mut ClusterState, id: VolumeId, key: String, asked: u64) {
-    let encryption = &mut state.volumes.get_mut(&id).expect("it was found").encryption;
+    let encryption = &mut state.volumes[&id].encryption;
     let from_birth = encryption.as_ref().is_some_and(|encryption| encryption.from_birth);
     if encryption.replace(Box::new(Encryption { key, asked, from_birth })).is_none() {
         erasures::ask(state, id);
@@ -195,7 +195,7 @@ fn rekey(state: &mut ClusterState, command: Rekey) -> Result<Effect, Error> {
     }
     check_known(state, Some(&key))?;
     set_key(state, id, key, state.revision + 1);
-    let volume = state.volumes.get_mut(&id).expect("it was found");
+    let volume = &mut state.volumes[&id];
     volume.snapshot_revision += 1;
     if volume.can_be_flattened() && volume.rewrites.flatten.is_none() {
         volume.ask_to_flatten(false, adds_bytes);

@@ -176,10 +176,10 @@ pub(crate) fn change_replicas(
             return Err(moved_on(&before));
         }
         Step::Verified if is_goal_withdrawn(state, &before) => cancel(state, id, Cause::NotNeeded),
-        Step::Verified => set_stage(&mut volume_mut(state, id).part, Stage::Filling, 0),
+        Step::Verified => set_stage(&mut state.volumes[&id].part, Stage::Filling, 0),
         Step::NotVerified(problem) => {
             cancel(state, id, Cause::NotVerified);
-            volume_mut(state, id).part.changes.problem = truncated(problem, PROBLEM_BYTES_MAX);
+            state.volumes[&id].part.changes.problem = truncated(problem, PROBLEM_BYTES_MAX);
         }
         Step::Cancel(cause) => {
             check_cancel(state, &before)?;
@@ -196,7 +196,7 @@ pub(crate) fn change_replicas(
             cancel(state, id, cause);
         }
         Step::SkipDamaged => {
-            if let Some(change) = &mut volume_mut(state, id).part.changes.open {
+            if let Some(change) = &mut state.volumes[&id].part.changes.open {
                 change.skips_damaged = true;
             }
         }
@@ -207,14 +207,10 @@ pub(crate) fn change_replicas(
         }
     }
     trim_goal(state, id);
-    let volume = volume_mut(state, id);
+    let volume = &mut state.volumes[&id];
     changed |= *volume != before;
     volume.part.changes.revision += u64::from(changed);
     Ok(Effect::volume(volume, changed))
-}
-
-fn volume_mut(state: &mut ClusterState, id: VolumeId) -> &mut Volume {
-    state.volumes.get_mut(&id).expect("the caller found it")
 }
 
 fn moved_on(volume: &Volume) -> Error {
@@ -236,11 +232,11 @@ fn begin(
         if motive == Motive::Goal {
             return Err(moved_on(volume));
         }
-        volume_mut(state, volume.id).goal.replicas = None;
+        state.volumes[&volume.id].goal.replicas = None;
     }
     let add: Vec<_> =
         add.iter().map(|&pool| state.add_replica(volume.part.group_id, pool)).collect();
-    let volume = volume_mut(state, volume.id);
+    let volume = &mut state.volumes[&volume.id];
     volume.part.changes.cancelled = None;
     volume.part.changes.problem.clear();
     if add.is_empty() && drop.is_empty() {
@@ -293,7 +289,7 @@ pub fn check_cancel(state: &ClusterState, volume: &Volume) -> Result<(), Error> 
 }
 
 fn cancel(state: &mut ClusterState, id: VolumeId, cause: Cause) {
-    let changes = &mut volume_mut(state, id).part.changes;
+    let changes = &mut state.volumes[&id].part.changes;
     let Some(change) = changes.open.as_mut().filter(|change| change.stage != Stage::Cancelled)
     else {
         return;
@@ -307,7 +303,7 @@ fn cancel(state: &mut ClusterState, id: VolumeId, cause: Cause) {
 }
 
 fn trim_goal(state: &mut ClusterState, id: VolumeId) {
-    volume_mut(state, id).goal = goal_left(state, &state.volumes[&id]);
+    state.volumes[&id].goal = goal_left(state, &state.volumes[&id]);
 }
 
 /// Whether the open change is a goal's reduction, and that goal has changed or the planner was
@@ -324,7 +320,7 @@ pub(crate) fn is_goal_withdrawn(state: &ClusterState, volume: &Volume) -> bool {
 pub(crate) fn note_repair(state: &mut ClusterState, id: VolumeId) {
     if state.volumes[&id].part.is_verifying() {
         cancel(state, id, Cause::Repair);
-        volume_mut(state, id).part.changes.revision += 1;
+        state.volumes[&id].part.changes.revision += 1;
     }
 }
 
@@ -350,7 +346,7 @@ fn approve(
         return Err(moved_on(volume));
     }
     let may_switch = volume.part.is_switching() || clones_in_the_way(state, volume).is_empty();
-    let volume = volume_mut(state, volume.id);
+    let volume = &mut state.volumes[&volume.id];
     let stage = if may_switch { Stage::Switching } else { Stage::MovingClones };
     set_stage(&mut volume.part, stage, term);
     // The leader commits this revision to the volume's log before it switches. A later leader sees
@@ -372,12 +368,12 @@ fn report(
     match change.stage {
         _ if has_switched => {
             finish(state, volume, change, voters);
-            volume_mut(state, volume.id).part.changes.switched_at = (term, index);
+            state.volumes[&volume.id].part.changes.switched_at = (term, index);
         }
         Stage::Switching => {
             let have_moved = change.add.iter().any(|&id| carries_clones(state, volume, id));
             let stage = if have_moved { Stage::MovingClones } else { Stage::Filling };
-            set_stage(&mut volume_mut(state, volume.id).part, stage, term);
+            set_stage(&mut state.volumes[&volume.id].part, stage, term);
             cancel_if_hopeless(state, volume.id);
         }
         Stage::Cancelled if change.add.iter().all(|id| !learners.contains(id)) => {
@@ -416,7 +412,7 @@ fn finish(
     let gone: Vec<ReplicaId> = change.drop.iter().copied().filter(|id| !is_needed(id)).collect();
     let nodes = |ids: &[ReplicaId]| Vec::from_iter(ids.iter().map(|id| state.replicas[id].node));
     let (left, reached) = (nodes(&gone), nodes(&change.add));
-    let after = volume_mut(state, volume.id);
+    let after = &mut state.volumes[&volume.id];
     let is_chosen = change.motive == Motive::Asked && !change.drop.is_empty();
     after.chosen_nodes.retain(|node| !left.contains(node) || reached.contains(node) && !is_chosen);
     if is_chosen {
@@ -433,13 +429,13 @@ fn finish(
 
 /// Ends the open change, and has the pools remove `gone`, which are no members.
 fn close(state: &mut ClusterState, id: VolumeId, gone: &[ReplicaId]) {
-    volume_mut(state, id).part.changes.open = None;
+    state.volumes[&id].part.changes.open = None;
     for replica in gone {
         if state.replicas[replica].state == ReplicaState::Lost {
             state.replicas.remove(replica);
         } else {
             state.replicas.set_state(*replica, ReplicaState::Removing);
-            volume_mut(state, id).part.changes.dropped.push(*replica);
+            state.volumes[&id].part.changes.dropped.push(*replica);
         }
     }
 }
@@ -473,7 +469,7 @@ pub(crate) fn note_lost_pool(state: &mut ClusterState) {
     let open = state.volumes().filter(|volume| volume.part.change().is_some());
     for id in open.map(|volume| volume.id).collect::<Vec<_>>() {
         if cancel_if_hopeless(state, id) {
-            volume_mut(state, id).part.changes.revision += 1;
+            state.volumes[&id].part.changes.revision += 1;
         }
     }
 }
@@ -498,6 +494,6 @@ pub(crate) fn cancel_reductions(state: &mut ClusterState) {
     };
     for id in Vec::from_iter(state.volumes().filter(is_due).map(|volume| volume.id)) {
         cancel(state, id, Cause::Recovered);
-        volume_mut(state, id).part.changes.revision += 1;
+        state.volumes[&id].part.changes.revision += 1;
     }
 }

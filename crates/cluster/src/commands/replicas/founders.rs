@@ -85,7 +85,7 @@ pub(super) fn give_up(
 fn renew(state: &mut ClusterState, id: VolumeId, old: &Replica, other: Option<PoolId>) {
     let new = state.add_replica(old.group_id, other.unwrap_or(old.pool));
     let node = state.replicas[&new].node;
-    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    let volume = &mut state.volumes[&id];
     volume.part.replicas.retain(|id| *id != old.id);
     volume.part.replicas.push(new);
     volume.chosen_nodes.retain(|chosen| *chosen != old.node || *chosen == node);

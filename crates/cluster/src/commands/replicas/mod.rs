@@ -125,7 +125,7 @@ impl ClusterState {
             .ok_or(ReplicaError::UnknownRaftGroup { group_id })?;
         let base = self.volumes[&id].held().and_then(|held| self.snapshot(held));
         let base_bytes = base.map(|(_, base)| base.data_bytes);
-        let volume = self.volumes.get_mut(&id).expect("groups and volumes agree");
+        let volume = &mut self.volumes[&id];
         let changed = volume.phase == VolumePhase::Creating && !volume.awaits_cut();
         if changed {
             volume.phase = VolumePhase::Ready;
@@ -201,11 +201,11 @@ impl ClusterState {
         for replica in &gone {
             self.replicas.remove(replica);
         }
-        let volume = self.volumes.get_mut(&id).expect("it was found");
+        let volume = &mut self.volumes[&id];
         volume.part.replicas.retain(|replica| !gone.contains(replica));
         while let Some((_, pool)) = placement::choose_further(self, &self.volumes[&id]) {
             let replica = self.add_replica(group_id, pool);
-            self.volumes.get_mut(&id).expect("it was found").part.replicas.push(replica);
+            self.volumes[&id].part.replicas.push(replica);
             changed = true;
         }
         if changed {
@@ -269,7 +269,7 @@ impl ClusterState {
         }
         let (volume, id) = (volume.id, self.add_replica(old.group_id, pool));
         self.replicas.remove(&old.id);
-        note_successor(&mut self.volumes.get_mut(&volume).expect("it was found").part, old, id);
+        note_successor(&mut self.volumes[&volume].part, old, id);
         note_repair(self, volume);
         true
     }

@@ -137,7 +137,7 @@ impl ClusterState {
         let asked_bytes = create.size_bytes;
         let ancestry = Ancestry { source, source_name, asked_bytes, start, request };
         let id = self.add_volume(create, shard, places, Some(ancestry)).id;
-        let volume = self.volumes.get_mut(&id).expect("it was added");
+        let volume = &mut self.volumes[&id];
         volume.part.changes.widening = widening;
         Ok(Effect::volume(volume, true))
     }
@@ -227,7 +227,7 @@ impl ClusterState {
         let waiting: Vec<VolumeId> = self.volumes().filter(waits).map(|volume| volume.id).collect();
         let start = start_from(&self.volumes[&snapshot.volume], snapshot);
         for id in waiting {
-            let clone = self.volumes.get_mut(&id).expect("it was found");
+            let clone = &mut self.volumes[&id];
             if clone.phase == VolumePhase::Deleting {
                 continue;
             }

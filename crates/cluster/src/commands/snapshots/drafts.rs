@@ -57,7 +57,7 @@ impl ClusterState {
 
     /// Stores a record that the volume's group must act on, under the next snapshot revision.
     pub(crate) fn ask_group(&mut self, snapshot: Snapshot) {
-        let volume = self.volumes.get_mut(&snapshot.volume).expect("the caller found it");
+        let volume = &mut self.volumes[&snapshot.volume];
         volume.snapshot_revision += 1;
         let revision = volume.snapshot_revision;
         self.put_snapshot(Snapshot { revision, ..snapshot });

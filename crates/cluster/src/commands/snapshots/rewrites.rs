@@ -114,7 +114,7 @@ pub(crate) fn roll_back(
         kept_as = Some(name.clone());
         state.ask_group(Snapshot { name, listing: Listing::Listed, ..hidden });
     }
-    let volume = state.volumes.get_mut(&id).expect("it was found");
+    let volume = &mut state.volumes[&id];
     volume.snapshot_revision = number;
     volume.lease_revision += u64::from(!volume.leases.is_empty());
     let ended = std::mem::take(&mut volume.leases);
@@ -176,7 +176,7 @@ pub(crate) fn flatten(state: &mut ClusterState, command: &FlattenVolume) -> Resu
     if is_asked || !volume.can_be_flattened() {
         return Ok(Effect::volume(volume, false));
     }
-    let volume = state.volumes.get_mut(&command.volume).expect("it was found");
+    let volume = &mut state.volumes[&command.volume];
     volume.ask_to_flatten(command.skip_damaged, command.adds_bytes);
     Ok(Effect::volume(volume, true))
 }
@@ -202,7 +202,7 @@ pub(super) fn note_flattened(
 
 /// Notes that the rewrites up to number `ended` are over. Returns whether anything has changed.
 pub(super) fn note_ended(state: &mut ClusterState, id: VolumeId, ended: u64) -> bool {
-    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    let volume = &mut state.volumes[&id];
     if volume.rewrites.open().is_none_or(|number| number > ended) {
         return false;
     }
@@ -221,7 +221,7 @@ pub(super) fn note_ended(state: &mut ClusterState, id: VolumeId, ended: u64) -> 
 /// Lets the base of a flattened clone go once no snapshot of the clone reads it. It waits for no
 /// replica: one that is behind lacks its base until it has caught up (hazard **missing-base**).
 pub(super) fn release_unread_base(state: &mut ClusterState, id: VolumeId) -> bool {
-    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    let volume = &mut state.volumes[&id];
     let is_unread = volume.rewrites.flattened.is_some() && volume.snapshots_on_base().count() == 0;
     let Some(base) = volume.base().filter(|_| is_unread).cloned() else { return false };
     let snapshot = base.snapshot;

@@ -59,7 +59,7 @@ pub(crate) fn add(state: &mut ClusterState, id: VolumeId, job: Job, work: Follow
     if !begun.contains(&work.backup) && begun.len() < STANDBY_BEGUN_MAX {
         begun.push(work.backup);
     }
-    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    let volume = &mut state.volumes[&id];
     volume.size_bytes = volume.size_bytes.max(work.size_bytes);
     let work = Work::Follow(FollowWork { volume_bytes: volume.size_bytes, ..work });
     let job = Job { volume: Some(id), name: volume.name.clone(), work, ..job };
@@ -79,7 +79,7 @@ pub(super) fn cut(
     };
     let result = cut_named(state, command, ("standby", work.backup.number.into()))?;
     let work = FollowWork { result: Some(result), ..work };
-    state.backups.open.get_mut(&number).expect("it was found").work = Work::Follow(work);
+    state.backups.open[&number].work = Work::Follow(work);
     Ok(true)
 }
 

@@ -168,7 +168,7 @@ fn standby_mut(state: &mut ClusterState, volume: VolumeId) -> Option<&mut Standb
 /// Gives a standby the lease that keeps hosts out, in place of a job's.
 pub(crate) fn guard(state: &mut ClusterState, id: VolumeId, acquired_at_ms: u64) {
     let epoch = Epoch::new(state.revision + 1).expect("one was added");
-    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    let volume = &mut state.volumes[&id];
     if volume.standby().is_some() && volume.phase == VolumePhase::Ready {
         let (host, mode, reason) = (HOST.to_owned(), LeaseMode::SingleNodeWriter, String::new());
         let owner = LeaseOwner::Nobody.at(state.level);
@@ -209,7 +209,7 @@ fn discard(state: &mut ClusterState, snapshot: SnapshotId) {
 pub(crate) fn before_deletion(state: &mut ClusterState, id: VolumeId) {
     if state.volume(id).is_some_and(|volume| volume.is_live() && volume.standby().is_some()) {
         cancel_job(state, id, "its volume was deleted");
-        restores::release(state.volumes.get_mut(&id).expect("it was found"));
+        restores::release(&mut state.volumes[&id]);
     }
 }
 
@@ -224,7 +224,7 @@ pub(crate) fn before_destruction(state: &mut ClusterState, id: VolumeId) {
     let whole =
         backups.standby.take().and_then(|standby| standby.whole).filter(|whole| !whole.is_kept);
     if let Some(snapshot) = whole.map(|whole| whole.snapshot).or(backups.promoted_to.take()) {
-        state.volumes.get_mut(&id).expect("it was found").rewrites.abandon();
+        state.volumes[&id].rewrites.abandon();
         discard(state, snapshot);
     }
 }

@@ -109,7 +109,7 @@ pub(super) fn follow(
     }
     orphans::keep(state, id, |other| other.repository == repository && other.id != series);
     state.backups.orphans.remove(&(repository.clone(), series));
-    let backups = state.volumes.get_mut(&id).expect("it was found").backups.get_or_insert_default();
+    let backups = state.volumes[&id].backups.get_or_insert_default();
     let given_up = backups.standby.take().map(|standby| standby.repository);
     backups.series.retain(|series| {
         series.repository != repository && Some(&series.repository) != given_up.as_ref()
@@ -195,7 +195,7 @@ pub(super) fn force(
 fn promote(state: &mut ClusterState, id: VolumeId, at_ms: u64, forced: Option<Forced>) {
     let Forced { keeps_head, leaves_series } = forced.unwrap_or_default();
     let revision = state.revision;
-    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    let volume = &mut state.volumes[&id];
     let back_to = volume.whole_snapshot().filter(|_| !keeps_head).cloned();
     restores::release(volume);
     let backups = volume.backups.as_mut().expect("it is a standby");
@@ -227,7 +227,7 @@ fn promote(state: &mut ClusterState, id: VolumeId, at_ms: u64, forced: Option<Fo
 /// Once a promoted volume is whole again: deletes the standby's snapshot, and has the series taken
 /// over by a backup. Call it whenever a rollback has ended.
 pub(crate) fn after_rollback(state: &mut ClusterState, id: VolumeId, asked_ms: u64) {
-    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    let volume = &mut state.volumes[&id];
     let is_usable = volume.is_live() && volume.rewrites.rolling_back().is_none();
     let Some(backups) =
         volume.backups.as_mut().filter(|backups| is_usable && backups.standby.is_none())
