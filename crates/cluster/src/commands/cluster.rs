@@ -151,8 +151,7 @@ impl ClusterState {
         };
         let mut starts: BTreeMap<_, _> =
             said.values().flatten().flat_map(|level| level.starts.clone()).collect();
-        starts
-            .extend(self.pools().filter(is_passed_over).map(|pool| (pool.id, newest_start(pool))));
+        starts.extend(self.pools().filter(is_passed_over).map(|pool| (pool.id, pool.start())));
         let mut in_the_way = Vec::new();
         // A node that the configuration no longer lists is not asked, and still has its pools.
         let nodes =
@@ -249,11 +248,7 @@ impl ClusterState {
 
 /// Whether `starts` has the pool's latest start. True for a lost pool, which never starts again.
 fn is_started(pool: &Pool, starts: &BTreeMap<PoolId, PoolStart>) -> bool {
-    pool.state == PoolState::Lost || starts.get(&pool.id) == Some(&newest_start(pool))
-}
-
-fn newest_start(pool: &Pool) -> PoolStart {
-    PoolStart { boot_counter: pool.boot_counter, incarnation: pool.incarnation }
+    pool.state == PoolState::Lost || starts.get(&pool.id) == Some(&pool.start())
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]

@@ -176,7 +176,7 @@ impl Form<Snapshot> for SnapshotReply {
 }
 
 fn truncated(mut text: String, bytes: usize) -> String {
-    text.truncate((0..=bytes).rfind(|&end| text.is_char_boundary(end)).unwrap_or(0));
+    text.truncate(text.floor_char_boundary(bytes));
     text.shrink_to_fit();
     text
 }

@@ -12,12 +12,9 @@ impl Observation {
     /// A pool's state, from its node's live report or else as last recorded.
     pub fn pool_state(&self, pool: &Pool) -> PoolState {
         let failed = self.live_pool(pool).is_some_and(|report| !report.pool_failure.is_empty());
-        let failed = failed || self.is_silent(pool);
         match pool.state {
-            PoolState::Lost => PoolState::Lost,
-            PoolState::Failed => PoolState::Failed,
-            PoolState::Ok if failed => PoolState::Failed,
-            PoolState::Ok => PoolState::Ok,
+            PoolState::Ok if failed || self.is_silent(pool) => PoolState::Failed,
+            recorded => recorded,
         }
     }
 

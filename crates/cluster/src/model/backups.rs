@@ -472,6 +472,10 @@ impl Job {
         }
     }
 
+    pub fn is_for(&self, series: &Series) -> bool {
+        (&self.repository, self.series) == (&series.repository, series.id)
+    }
+
     pub fn restore(&self) -> Option<&RestoreWork> {
         if let Work::Restore(work) = &self.work { Some(work) } else { None }
     }
@@ -519,12 +523,6 @@ impl Job {
     /// Whether it is the job of the worker that took it under `epoch`.
     pub fn is_held_under(&self, epoch: u64) -> bool {
         self.end.is_none() && self.holder.as_ref().is_some_and(|holder| holder.epoch == epoch)
-    }
-}
-
-impl VolumeBackups {
-    pub fn series_in(&self, repository: &str) -> Option<&Series> {
-        self.series.iter().find(|series| series.repository == repository)
     }
 }
 
@@ -923,8 +921,7 @@ pub(crate) fn shortened(text: &str) -> String {
         return text.to_owned();
     }
     let half = JOB_TEXT_BYTES_MAX / 2 - 2;
-    let start = (0..=half).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0);
-    let end = (text.len() - half..).find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+    let (start, end) = (text.floor_char_boundary(half), text.ceil_char_boundary(text.len() - half));
     format!("{}...{}", &text[..start], &text[end..])
 }
 

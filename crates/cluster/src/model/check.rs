@@ -140,10 +140,7 @@ impl ClusterState {
         if !are_indexed || !self.volumes().all(has_sound_snapshots) {
             return Err(StateProblem::SnapshotMismatch);
         }
-        match self.volumes().all(|volume| self.has_sound_start(volume)) {
-            true => Ok(()),
-            false => Err(StateProblem::BaseMismatch),
-        }
+        self.volumes().all(|volume| self.has_sound_start(volume)).ok_or(StateProblem::BaseMismatch)
     }
 
     fn are_readers_sound(&self, snapshot: &Snapshot) -> bool {
@@ -219,10 +216,8 @@ pub(crate) fn check_snapshot_groups(state: &ClusterState) -> Result<(), StatePro
         }
         members += fitting;
     }
-    match state.snapshots().filter(|(_, snapshot)| snapshot.group.is_some()).count() == members {
-        true => Ok(()),
-        false => Err(StateProblem::GroupMismatch),
-    }
+    let grouped = state.snapshots().filter(|(_, snapshot)| snapshot.group.is_some());
+    (grouped.count() == members).ok_or(StateProblem::GroupMismatch)
 }
 
 /// Whether each restoring volume has its job, and each such job its volume.
@@ -232,11 +227,8 @@ pub(crate) fn check_jobs(state: &ClusterState) -> Result<(), StateProblem> {
     let restores = state.backups.open().filter(|job| job.restore().is_some());
     let of_jobs = restores.map(|job| (job.number, job.volume.unwrap_or_default()));
     let is_counted = state.backups.jobs().all(|job| job.number <= state.backups.last_job);
-    if is_counted && of_jobs.eq(of_volumes) && are_standbys_sound(state) {
-        Ok(())
-    } else {
-        Err(StateProblem::JobMismatch)
-    }
+    let is_sound = is_counted && of_jobs.eq(of_volumes) && are_standbys_sound(state);
+    is_sound.ok_or(StateProblem::JobMismatch)
 }
 
 /// Whether each standby has its series, and each of their jobs its standby.

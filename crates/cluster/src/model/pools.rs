@@ -47,6 +47,11 @@ impl Pool {
     pub fn place(&self) -> NodeShard {
         self.node.at(self.shard)
     }
+
+    /// The start that was accepted last.
+    pub fn start(&self) -> PoolStart {
+        PoolStart { boot_counter: self.boot_counter, incarnation: self.incarnation }
+    }
 }
 
 impl Keyed for Pool {

@@ -532,10 +532,8 @@ impl Rewrites {
 
 /// Checks a snapshot's name, by the rules for volumes.
 pub fn check_snapshot_name(name: &str) -> Result<(), Error> {
-    match is_name(name) {
-        true => Ok(()),
-        false => Err(SnapshotError::SnapshotNameInvalid { name: shortened_name(name) }.into()),
-    }
+    is_name(name)
+        .ok_or_else(|| SnapshotError::SnapshotNameInvalid { name: shortened_name(name) }.into())
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]

@@ -7,8 +7,8 @@ use ballast_block::{
 
 use super::{
     AddedByEncode, Backups, Erasures, Keys, Lease, Node, Notices, Part, Pool, PoolState, Replica,
-    ReplicaTable, Rules, SKIPPED, Snapshot, SnapshotError, SnapshotGroups, Volume, VolumeError,
-    check_phase,
+    ReplicaTable, Rules, SKIPPED, Snapshot, SnapshotError, SnapshotGroups, SnapshotPhase, Volume,
+    VolumeError, check_phase,
 };
 use crate::error::Error;
 use crate::shared::{Shared, SharedMap};
@@ -372,6 +372,11 @@ impl ClusterState {
     pub fn snapshot(&self, id: SnapshotId) -> Option<(&Volume, &Snapshot)> {
         let volume = self.volume(*self.snapshot_volumes.get(&id)?)?;
         Some((volume, volume.snapshots.get(id)?))
+    }
+
+    /// Whether the snapshot is asked for, and its volume's group has yet to report it.
+    pub fn is_cutting(&self, id: SnapshotId) -> bool {
+        self.snapshot(id).is_some_and(|(_, snapshot)| snapshot.phase == SnapshotPhase::Cutting)
     }
 
     pub fn snapshot_by_name(&self, name: &str) -> Option<(&Volume, &Snapshot)> {

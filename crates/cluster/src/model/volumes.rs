@@ -317,6 +317,10 @@ impl Volume {
         self.backups.as_ref().map_or(&[], |backups| &backups.series)
     }
 
+    pub fn series_in(&self, repository: &str) -> Option<&Series> {
+        self.series().iter().find(|series| series.repository == repository)
+    }
+
     /// Those that it adds to, as far as this cluster knows. Only these are looked after from here:
     /// a job for another would interrupt its owner's.
     pub fn own_series(&self) -> impl Iterator<Item = &Series> {
@@ -338,7 +342,7 @@ impl Volume {
 
     /// The series that it follows, or has given up.
     pub fn standby_series(&self) -> Option<&Series> {
-        self.backups.as_ref()?.series_in(&self.standby()?.repository)
+        self.series_in(&self.standby()?.repository)
     }
 
     /// What clones and a promotion of a standby get, unless that is lost or not cut yet.
@@ -571,11 +575,8 @@ pub fn handle(volume: &Volume) -> String {
 /// Checks a volume's name: a DNS label (RFC 1123) that is not a UUID, because a volume may be named
 /// by its id wherever it may be named by its name.
 pub fn check_volume_name(name: &str) -> Result<(), Error> {
-    if is_name(name) {
-        Ok(())
-    } else {
-        Err(VolumeError::VolumeNameInvalid { name: shortened_name(name) }.into())
-    }
+    is_name(name)
+        .ok_or_else(|| VolumeError::VolumeNameInvalid { name: shortened_name(name) }.into())
 }
 
 pub fn check_volume_size(name: &str, size_bytes: u64) -> Result<(), Error> {

@@ -12,7 +12,7 @@ use ballast_block::NodeId;
 
 use super::Hold;
 use super::board::{Board, FULL, Tree};
-use crate::health::{Redundancy, WatchV1};
+use crate::health::Redundancy;
 use crate::model::domains::{self, crowding};
 use crate::model::{Motive, Pool};
 
@@ -51,7 +51,10 @@ pub(super) fn balance(board: &mut Board<'_>, overshoots: bool) {
     let emptiest = |board: &Board<'_>| board.open().filter_map(|place| board.fill(place, 0)).min();
     let Some(mut least) = emptiest(board) else { return };
     let is_wide = board.open().any(|place| board.fill(place, 0) > Some(least + GAP_MAX));
-    if !is_wide && !watches(board).any(|watch| watch.is_balancing) {
+    let reports = board.seen.reports().values().flat_map(BTreeMap::values);
+    if !is_wide
+        && !reports.filter_map(|report| report.watch.as_ref()).any(|watch| watch.is_balancing)
+    {
         return;
     }
     for tree in free_trees(board, Motive::Balance, |tree| tree.bytes > 0) {
@@ -99,15 +102,6 @@ fn free_trees<'a>(
     });
     trees.sort_by_cached_key(|tree| Reverse((board.fill(tree.place, 0), tree.bytes)));
     trees
-}
-
-fn watches<'a>(board: &Board<'a>) -> impl Iterator<Item = &'a WatchV1> {
-    board
-        .seen
-        .reports()
-        .values()
-        .flat_map(BTreeMap::values)
-        .filter_map(|report| report.watch.as_ref())
 }
 
 /// Goes by the shortest time, because a node that has just joined or restarted knows that first.

@@ -9,7 +9,7 @@ use ballast_block::{Epoch, IoError};
 use ballast_cluster::backups::protocol::{Answer, AskRate, Blocks, Changes, Page, Read, Write};
 use ballast_cluster::backups::{self, Job, Last, Series};
 use ballast_cluster::limits::{JOB_CALL_BLOCKS_MAX, JOB_CALL_RUNS_MAX, JOB_CALL_TRIM_BLOCKS_MAX};
-use ballast_cluster::{ClusterState, Snapshot, SnapshotPhase, Volume};
+use ballast_cluster::{ClusterState, Snapshot, Volume};
 use ballast_env::planted::PlantedBug;
 use ballast_node::hosts::JobClient;
 
@@ -31,9 +31,8 @@ pub(crate) async fn held(control: &Control, job: u64, epoch: u64) -> Result<Opti
         state.backups().job(job).filter(|held| held.is_held_under(epoch)).cloned()
     };
     let is_heard = |state: &ClusterState| {
-        let snapshot = find(state).and_then(|job| job.snapshot()).and_then(|id| state.snapshot(id));
-        state.revision() >= epoch
-            && snapshot.is_none_or(|(_, snapshot)| snapshot.phase != SnapshotPhase::Cutting)
+        let snapshot = find(state).and_then(|job| job.snapshot());
+        state.revision() >= epoch && snapshot.is_none_or(|id| !state.is_cutting(id))
     };
     match control.until(HEARD_MAX, is_heard).await {
         true => Ok(find(&control.state())),
@@ -48,7 +47,7 @@ pub(crate) fn last_of(state: &ClusterState, job: &Job) -> Option<Last> {
 
 pub(crate) fn series_of<'a>(state: &'a ClusterState, job: &Job) -> Option<&'a Series> {
     let all = state.volume(job.volume?)?.series();
-    all.iter().find(|series| (&series.repository, series.id) == (&job.repository, job.series))
+    all.iter().find(|series| job.is_for(series))
 }
 
 fn snapshot_of(control: &Control, job: &Job) -> Result<(Volume, Snapshot), BackupCallError> {

@@ -230,11 +230,7 @@ pub async fn back_up(
 }
 
 async fn until_cut(control: &Control, job: &Job) -> bool {
-    let is_cut = |state: &ClusterState| {
-        let snapshot = job.snapshot().and_then(|id| state.snapshot(id));
-        snapshot
-            .is_none_or(|(_, snapshot)| snapshot.phase != ballast_cluster::SnapshotPhase::Cutting)
-    };
+    let is_cut = |state: &ClusterState| job.snapshot().is_none_or(|id| !state.is_cutting(id));
     let volume = job.volume.unwrap_or_default();
     let is_cut_already = is_cut(&control.state());
     is_cut_already || control.until_snapshots(volume, CUT_MAX, is_cut).await

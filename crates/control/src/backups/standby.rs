@@ -12,7 +12,7 @@ use ballast_cluster::backups::protocol::{ListedBackup, ListedSeries, Purpose};
 use ballast_cluster::backups::standby::{Followed, Forced, StandbyCommand, Step};
 use ballast_cluster::backups::{BackupCommand, BackupError, FollowWork, Id, Job, Series};
 use ballast_cluster::limits::STANDBY_AGE_SECONDS_DEFAULT;
-use ballast_cluster::{ClusterState, Error, SnapshotPhase, Volume};
+use ballast_cluster::{ClusterState, Error, Volume};
 use ballast_env::planted::PlantedBug;
 use ballast_node::controller::{Controller, Requeue, Schedule};
 use ballast_secure::Role;
@@ -186,8 +186,7 @@ pub async fn follow(control: &Control, request: api::FollowBackupsRequest) -> Re
     take(control, &volume, control.new_id(), Step::Follow(followed)).await?;
     let is_cut = |state: &ClusterState| {
         let whole = state.volume(volume.id).and_then(|volume| volume.standby()?.whole);
-        let snapshot = whole.and_then(|whole| state.snapshot(whole.snapshot));
-        snapshot.is_none_or(|(_, snapshot)| snapshot.phase != SnapshotPhase::Cutting)
+        whole.is_none_or(|whole| !state.is_cutting(whole.snapshot))
     };
     control.until_snapshots(volume.id, CUT_MAX, is_cut).await;
     control.find_volume(&volume.id.to_string())
@@ -335,8 +334,7 @@ pub(crate) async fn cut_result(
     take(control, volume, control.new_id(), Step::Cut(epoch.get())).await?;
     let is_cut = |state: &ClusterState| {
         let result = state.backups().job(job).and_then(|job| job.follow()?.result);
-        let snapshot = result.and_then(|id| state.snapshot(id));
-        snapshot.is_none_or(|(_, snapshot)| snapshot.phase != SnapshotPhase::Cutting)
+        result.is_none_or(|id| !state.is_cutting(id))
     };
     if !control.until_snapshots(volume.id, CUT_MAX, is_cut).await {
         return Err(BackupCallError::BackupSnapshotNotTakenYet { job }.into());

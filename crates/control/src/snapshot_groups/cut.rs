@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use ballast_block::Feature;
+use ballast_cluster::Volume;
 use ballast_cluster::backups::Id;
 use ballast_cluster::snapshot_groups::{self, Begin, ConfirmedCut, Member, SnapshotGroupCommand};
-use ballast_cluster::{ClusterState, SnapshotPhase, Volume};
 use ballast_env::planted::PlantedBug;
 use ballast_node::groups::{Held, Leader};
 use ballast_volume::hold::HOLD_MAX;
@@ -43,14 +43,10 @@ pub(crate) async fn attempt(control: &Control, id: Id, wanted: Wanted<'_>) -> Re
         Ok(cut) => cut,
         Err(nth) => return Ok(Attempt::Missed(volumes[nth].name.clone())),
     };
-    let is_cutting = |state: &ClusterState, member: &Member| {
-        let known = state.snapshot(member.snapshot);
-        known.is_some_and(|(_, snapshot)| snapshot.phase == SnapshotPhase::Cutting)
-    };
+
     for (member, volume) in members.iter().zip(&volumes) {
-        let (left, is_over) =
-            (wanted.end.since(control.env.now()), |state: &_| !is_cutting(state, member));
-        if !control.until(left, is_over).await {
+        let left = wanted.end.since(control.env.now());
+        if !control.until(left, |state| !state.is_cutting(member.snapshot)).await {
             return Err(RequestError::NotHeard(volume.name.clone()).into());
         }
     }

@@ -35,15 +35,15 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     reasons.extend(standby::takeovers(state).map(takeover));
     for node in state.nodes() {
         let missing = seen.node_report(node.id).map_or_default(|report| &report.zones_missing[..]);
-        for it in
+        for schedule in
             state.backups().schedules().values().filter(|schedule| missing.contains(&schedule.zone))
         {
             let message = format!(
                 "schedule {} does not run while node {} leads the cluster, because that node lacks \
                  the time zone {}: install or update its package tzdata, and restart it",
-                it.name, node.name, it.zone
+                schedule.name, node.name, schedule.zone
             );
-            reasons.push(degraded("schedule-failing", &it.name, message));
+            reasons.push(degraded("schedule-failing", &schedule.name, message));
         }
     }
     for schedule in
@@ -64,7 +64,7 @@ fn overdue(
 ) -> api::HealthReason {
     let repository = schedule.repository.as_deref().unwrap_or_default();
     let is_its = |job: &&Job| job.repository == repository && job.volume == Some(volume.id);
-    let series = volume.series().iter().find(|series| series.repository == repository);
+    let series = volume.series_in(repository);
     let why = match (state.backups().open().find(is_its), series.map(|series| &series.problem)) {
         (Some(Job { number, problem, .. }), _) if !problem.is_empty() => {
             format!("job {number} waits: {problem}")

@@ -13,8 +13,7 @@ use crate::error::Error;
 use crate::limits::{JOB_POOL_PERCENT_MAX, SERIES_JOBS_MAX};
 use crate::model::{
     BackupError, BackupWork, CheckWork, ClusterState, Edit, End, Found, Holder, Id, Job, Last,
-    Outcome, Pool, PoolState, Progress, Series, Snapshot, SnapshotPhase, Together, Volume, Work,
-    shortened,
+    Outcome, Pool, PoolState, Progress, Series, Snapshot, Together, Volume, Work, shortened,
 };
 use crate::stored::Stored;
 
@@ -117,14 +116,12 @@ pub fn due(state: &ClusterState) -> impl Iterator<Item = &Job> {
     let taken = others.iter().filter(|job| job.holder.is_some());
     let taken = BTreeMap::from_iter(taken.map(|job| (series(job), job.number)));
     let others = others.into_iter().filter(move |job| {
-        let is_cutting =
-            |id| state.snapshot(id).is_some_and(|found| found.1.phase == SnapshotPhase::Cutting);
         let is_uncut = matches!(job.work, Work::Backup(BackupWork { snapshot: None, .. }));
         let is_passed = taken.get(&series(job)).is_some_and(|number| *number != job.number);
         if is_passed || (is_uncut && with_cut.contains(&series(job))) {
             return false;
         }
-        busy.insert(series(job)) && !job.snapshot().is_some_and(is_cutting)
+        busy.insert(series(job)) && !job.snapshot().is_some_and(|id| state.is_cutting(id))
     });
     let (urgent, others): (Vec<_>, Vec<_>) = others.partition(|job| job.is_urgent());
     restores.into_iter().filter(|job| restores::can_begin(state, job)).chain(urgent).chain(others)
@@ -184,7 +181,7 @@ fn volume_to_back_up<'a>(state: &'a ClusterState, job: &Job) -> Result<&'a Volum
 
 /// Makes it a job for the volume's series. Its first has the volume's own id.
 pub(super) fn of_volume(job: Job, volume: &Volume) -> Job {
-    let known = volume.series().iter().find(|series| series.repository == job.repository);
+    let known = volume.series_in(&job.repository);
     let series = known.map_or(volume.id.0.into(), |series| series.id);
     Job { series, volume: Some(volume.id), name: volume.name.clone(), ..job }
 }
@@ -235,10 +232,7 @@ pub(super) fn add(state: &mut ClusterState, job: Job) -> u64 {
         state.backups.orphans.remove(&(job.repository.clone(), job.series));
         let volume = &mut state.volumes[&volume];
         let all = &mut volume.backups.get_or_insert_default().series;
-        if !all
-            .iter()
-            .any(|series| (&series.repository, series.id) == (&job.repository, job.series))
-        {
+        if !all.iter().any(|series| job.is_for(series)) {
             all.retain(|series| series.repository != job.repository);
             let (repository, id, visited_ms) = (job.repository.clone(), job.series, job.asked_ms);
             all.push(Series { repository, id, visited_ms, ..Series::default() });
@@ -265,7 +259,8 @@ pub(super) fn take(state: &mut ClusterState, take: Take) -> bool {
         hold(state, job.snapshot().expect("it was just cut"));
     }
     if job.fills() {
-        restores::lease(state, &job, take.at_ms);
+        let volume = job.volume.expect("it fills one");
+        restores::lease_to(state, volume, restores::HOST, false, take.at_ms);
     }
     (job.holder, job.heard_at) = (Some(Holder { epoch, ..take.holder }), Some(epoch));
     job.begun_ms.get_or_insert(take.at_ms);
@@ -374,7 +369,7 @@ pub(super) fn series_of<'a>(
         return Some(&mut orphan.series);
     }
     let all = &mut state.volumes.get_mut(&volume?)?.backups.as_mut()?.series;
-    all.iter_mut().find(|series| (&series.repository, series.id) == (&job.repository, job.series))
+    all.iter_mut().find(|series| job.is_for(series))
 }
 
 fn note_end(series: &mut Series, job: &Job, finish: &Finish) {

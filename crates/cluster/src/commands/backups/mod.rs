@@ -146,8 +146,7 @@ fn forget(state: &mut ClusterState, Repository { name, id }: &Repository) -> Res
         return Err(BackupError::RepositoryFollowed(volume.name.clone()).into());
     }
     jobs::fail_all(state, "its repository was forgotten", |_, job| job.repository == *name);
-    let has_one =
-        |volume: &&Volume| volume.series().iter().any(|series| series.repository == *name);
+    let has_one = |volume: &&Volume| volume.series_in(name).is_some();
     for id in Vec::from_iter(state.volumes().filter(has_one).map(|volume| volume.id)) {
         let backups = state.volumes.get_mut(&id).and_then(|volume| volume.backups.as_mut());
         backups.expect("it was found").series.retain(|series| series.repository != *name);

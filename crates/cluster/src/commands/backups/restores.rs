@@ -14,8 +14,8 @@ use crate::error::Error;
 use crate::limits::SNAPSHOT_POOL_PERCENT_MAX;
 use crate::model::{
     BackupError, CheckWork, ClusterState, Edit, FollowWork, Id, Job, Lease, LeaseMode, LeaseOwner,
-    Outcome, Profile, Replica, ReplicaState, RestoreTest, RestoreWork, Series, Standby, Volume,
-    VolumeBackups, VolumePhase, Work, shortened,
+    Outcome, Profile, Replica, RestoreTest, RestoreWork, Series, Standby, Volume, VolumeBackups,
+    VolumePhase, Work, shortened,
 };
 use crate::stored::{StateProblem, Stored};
 
@@ -114,14 +114,19 @@ fn volume_of<'a>(state: &'a mut ClusterState, job: &Job) -> &'a mut Volume {
     volume.expect("a restore's volume stays until it has ended")
 }
 
-/// Fences the job's earlier workers.
-pub(super) fn lease(state: &mut ClusterState, job: &Job, acquired_at_ms: u64) {
+/// Replaces a volume's leases by one that no host has, which fences all earlier writers.
+pub(super) fn lease_to(
+    state: &mut ClusterState,
+    id: VolumeId,
+    host: &str,
+    read_only: bool,
+    at_ms: u64,
+) {
     let epoch = Epoch::new(state.revision + 1).expect("one was added");
-    let (host, mode, reason) = (HOST.to_owned(), LeaseMode::SingleNodeWriter, String::new());
-    let owner = LeaseOwner::Nobody.at(state.level);
-    let volume = volume_of(state, job);
+    let (host, mode, reason) = (host.to_owned(), LeaseMode::SingleNodeWriter, String::new());
+    let (owner, volume) = (LeaseOwner::Nobody.at(state.level), &mut state.volumes[&id]);
     volume.leases =
-        vec![Lease { host, mode, read_only: false, epoch, acquired_at_ms, reason, owner }];
+        vec![Lease { host, mode, read_only, epoch, acquired_at_ms: at_ms, reason, owner }];
     volume.last_epoch = Some(epoch);
     volume.lease_revision += 1;
 }
@@ -161,15 +166,14 @@ pub(super) fn end(state: &mut ClusterState, job: &Job) {
 /// A restore writes no catalog. So if the series is this cluster's, a check marks what it has
 /// found, and the next backup does not build on that.
 pub(super) fn have_checked(state: &mut ClusterState, restore: &Job, work: CheckWork) {
-    let is_its =
-        |repository: &String, series| (repository, series) == (&restore.repository, restore.series);
     let work = Work::Check(work);
-    if state.backups.open().any(|job| is_its(&job.repository, job.series) && job.work == work) {
+    let is_beside =
+        |job: &Job| (&job.repository, job.series) == (&restore.repository, restore.series);
+    if state.backups.open().any(|job| is_beside(job) && job.work == work) {
         return;
     }
-    let owner = state
-        .volumes()
-        .find(|volume| volume.own_series().any(|series| is_its(&series.repository, series.id)));
+    let owner =
+        state.volumes().find(|volume| volume.own_series().any(|series| restore.is_for(series)));
     let (id, repository) = (restore.id.derive("check"), restore.repository.clone());
     let asked_ms = restore.end.and_then(|end| end.at_ms).unwrap_or(restore.asked_ms);
     if let Some(volume) = owner {
@@ -190,9 +194,7 @@ pub(crate) fn cancel(state: &mut ClusterState, volume: VolumeId) -> Result<bool,
 pub(crate) fn note_lost_pool(state: &mut ClusterState) {
     jobs::fail_all(state, "the pools of its volume are lost", |state, job| {
         let volume = job.restore().and(job.volume).and_then(|id| state.volume(id));
-        let is_lost = |replica: &Replica| {
-            !matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready)
-        };
+        let is_lost = |replica: &Replica| !replica.state.may_serve();
         volume.is_some_and(|volume| state.replicas_of(volume.part.group_id).all(is_lost))
     });
 }
@@ -211,7 +213,7 @@ fn due_test(state: &ClusterState, backup: &Job) -> Option<(u64, Job)> {
     let (Work::Backup(work), end) = (&backup.work, backup.end?) else { return None };
     let period_ms = state.backups.schedules.get(&work.schedule)?.test_seconds? * 1000;
     let (volume, snapshot) = state.snapshot(backup.snapshot()?)?;
-    let last = volume.backups.as_ref()?.series_in(&backup.repository)?.test.as_ref();
+    let last = volume.series_in(&backup.repository)?.test.as_ref();
     let at_ms = end.at_ms.filter(|_| end.outcome == Outcome::Done)?;
     let is_recent =
         |test: &RestoreTest| test.problem.is_empty() && test.at_ms.abs_diff(at_ms) < period_ms;

@@ -258,7 +258,7 @@ pub fn overdue(state: &ClusterState, now_ms: u64) -> Vec<Overdue<'_>> {
             continue;
         };
         for volume in state.volumes().filter(|volume| schedule.is_for(volume)) {
-            let series = volume.series().iter().find(|series| series.repository == *repository);
+            let series = volume.series_in(repository);
             let good_ms = series.and_then(|series| series.found.good_ms);
             // A backup from the future would hide all that are missed until then.
             let is_fresh =

@@ -19,8 +19,7 @@ pub fn other_series(state: &ClusterState, schedule: &Schedule, job: &Job) -> Vec
         return Vec::new();
     }
     let members = state.volumes().filter(|volume| schedule.is_for(volume));
-    let series =
-        members.filter_map(|volume| Some(volume.backups.as_ref()?.series_in(&job.repository)?.id));
+    let series = members.filter_map(|volume| Some(volume.series_in(&job.repository)?.id));
     series.filter(|id| *id != job.series).take(GROUP_VOLUMES_MAX).collect()
 }
 

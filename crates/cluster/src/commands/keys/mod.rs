@@ -103,7 +103,7 @@ pub struct Rekey {
 }
 
 pub fn check_name(name: &str) -> Result<(), Error> {
-    if is_key_name(name) { Ok(()) } else { Err(KeyError::KeyNameInvalid(name.to_owned()).into()) }
+    is_key_name(name).ok_or_else(|| KeyError::KeyNameInvalid(name.to_owned()).into())
 }
 
 /// Refuses a key that no [`KeyCommand::Use`] has named.

@@ -105,8 +105,7 @@ impl ClusterState {
             return Err(PoolError::PoolShardDiffers { pool: id, known, reported }.into());
         }
         let marks = Marks::of(command);
-        let accepted =
-            PoolStart { boot_counter: known.boot_counter, incarnation: known.incarnation };
+        let accepted = known.start();
         let is_repeat = accepted == PoolStart { boot_counter, incarnation };
         let past = if is_repeat {
             Past::SameOrLater

@@ -202,12 +202,8 @@ impl ClusterState {
     }
 
     pub(crate) fn lost_replicas_in(&self, pool: PoolId) -> Vec<ReplicaId> {
-        let lost = |state| state == ReplicaState::Lost;
-        let replicas = self.replicas.values();
-        replicas
-            .filter(|replica| replica.pool == pool && lost(replica.state))
-            .map(|replica| replica.id)
-            .collect()
+        let lost = self.replicas.values().filter(|replica| replica.state == ReplicaState::Lost);
+        lost.filter(|replica| replica.pool == pool).map(|replica| replica.id).collect()
     }
 
     /// Refuses if losing `pool` would leave a ready volume, or the cluster group, without a
@@ -226,10 +222,8 @@ impl ClusterState {
             {
                 continue;
             }
-            let keeps = |state| state == ReplicaState::Ready;
-            let left = replicas()
-                .filter(|replica| replica.pool != pool.id && keeps(replica.state))
-                .count();
+            let others = replicas().filter(|replica| replica.pool != pool.id);
+            let left = others.filter(|replica| replica.state == ReplicaState::Ready).count();
             let replicas = volume.part.replicas.len();
             if left * 2 <= replicas {
                 let name = handle(volume);

@@ -14,8 +14,8 @@ use ballast_block::{Epoch, NodeId, SnapshotId, VolumeId};
 use super::{jobs, restores};
 use crate::error::Error;
 use crate::model::{
-    AsId, BackupError, ClusterState, FollowWork, Id, Lease, LeaseMode, LeaseOwner, Listing, Series,
-    Snapshot, Standby, Volume, VolumePhase, shortened,
+    AsId, BackupError, ClusterState, FollowWork, Id, Listing, Series, Snapshot, Standby, Volume,
+    VolumePhase, shortened,
 };
 use crate::stored::Stored;
 
@@ -166,16 +166,10 @@ fn standby_mut(state: &mut ClusterState, volume: VolumeId) -> Option<&mut Standb
 }
 
 /// Gives a standby the lease that keeps hosts out, in place of a job's.
-pub(crate) fn guard(state: &mut ClusterState, id: VolumeId, acquired_at_ms: u64) {
-    let epoch = Epoch::new(state.revision + 1).expect("one was added");
-    let volume = &mut state.volumes[&id];
+pub(crate) fn guard(state: &mut ClusterState, id: VolumeId, at_ms: u64) {
+    let volume = &state.volumes[&id];
     if volume.standby().is_some() && volume.phase == VolumePhase::Ready {
-        let (host, mode, reason) = (HOST.to_owned(), LeaseMode::SingleNodeWriter, String::new());
-        let owner = LeaseOwner::Nobody.at(state.level);
-        volume.leases =
-            vec![Lease { host, mode, read_only: true, epoch, acquired_at_ms, reason, owner }];
-        volume.last_epoch = Some(epoch);
-        volume.lease_revision += 1;
+        restores::lease_to(state, id, HOST, true, at_ms);
     }
 }
 
