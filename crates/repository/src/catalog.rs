@@ -127,13 +127,19 @@ pub(crate) struct Upkeep {
     pub(crate) locked_ms: u64,
 }
 
-/// Where the checks go on. Each has done what was due up to its time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// Where the checks go on. Each has done what was due up to its time. Stored as declared.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct Checks {
+    #[prost(uint64, tag = "1")]
     pub(crate) packs_ms: u64,
     /// The next pack, by the backup that added it and its first block.
-    pub(crate) pack: (u32, u64),
+    #[prost(uint32, tag = "2")]
+    pub(crate) pack_added: u32,
+    #[prost(uint64, tag = "3")]
+    pub(crate) pack_first: u64,
+    #[prost(uint64, tag = "4")]
     pub(crate) blocks_ms: u64,
+    #[prost(uint64, tag = "5")]
     pub(crate) block: u64,
 }
 

@@ -39,7 +39,8 @@ pub async fn read_packs(
     let (&mut mut done, now_ms) = checks(writer, period_ms);
     let (packs, mut found) = (&mut writer.catalog.packs, Vec::new());
     let all_bytes = packs.iter().map(|pack| u64::from(pack.bytes)).sum();
-    let first = packs.partition_point(|pack| (pack.added, pack.first) < done.pack);
+    let next = (done.pack_added, done.pack_first);
+    let first = packs.partition_point(|pack| (pack.added, pack.first) < next);
     for at in (first..packs.len()).chain(0..first) {
         let pack = &mut packs[at];
         let due_ms = done.packs_ms + share(period_ms, pack.bytes.into(), all_bytes);
@@ -51,7 +52,7 @@ pub async fn read_packs(
             read_pack(&writer.repository, writer.series, pack, &mut BTreeSet::new()).await?;
         pack.is_damaged = damage.is_some();
         found.extend(damage);
-        (done.packs_ms, done.pack) = (due_ms, (pack.added, pack.end));
+        (done.packs_ms, done.pack_added, done.pack_first) = (due_ms, pack.added, pack.end);
     }
     writer.catalog.upkeep.checks = Some(done);
     Ok(found)

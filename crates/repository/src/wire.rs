@@ -54,26 +54,12 @@ struct HeadV1 {
     #[prost(uint32, tag = "15")]
     writer_level: u32,
     #[prost(message, optional, tag = "16")]
-    checks: Option<ChecksV1>,
+    checks: Option<Checks>,
     #[prost(bool, tag = "17")]
     is_final: bool,
     /// It needs no level: a writer that loses it only makes the next one renew all locks.
     #[prost(uint64, tag = "20")]
     locked_ms: u64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct ChecksV1 {
-    #[prost(uint64, tag = "1")]
-    packs_ms: u64,
-    #[prost(uint32, tag = "2")]
-    pack_added: u32,
-    #[prost(uint64, tag = "3")]
-    pack_first: u64,
-    #[prost(uint64, tag = "4")]
-    blocks_ms: u64,
-    #[prost(uint64, tag = "5")]
-    block: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -192,7 +178,7 @@ impl Catalog {
             is_distrusted,
             reader_level: has_doubt.into(),
             writer_level: (has_doubt || has_origin || checks.is_some()).into(),
-            checks: checks.map(ChecksV1::from),
+            checks,
             is_final: self.is_final,
             locked_ms,
         };
@@ -272,7 +258,7 @@ impl HeadV1 {
     fn into_catalog(self) -> Result<Catalog, Problem> {
         let Self { surveyed_ms, uncounted, credit, changed, is_distrusted, locked_ms, .. } = self;
         require(self.name.len() <= NAME_BYTES_MAX, "its name is too long")?;
-        let checks = self.checks.map(Checks::from);
+        let checks = self.checks;
         let owner = match self.cluster.is_empty() {
             true => Owner::Images,
             false => Owner::Volume(ClusterId(uuid(&self.cluster)?), VolumeId(uuid(&self.volume)?)),
@@ -296,18 +282,6 @@ impl HeadV1 {
             },
             needs_newer_writer: self.writer_level > LEVEL,
         })
-    }
-}
-
-impl From<Checks> for ChecksV1 {
-    fn from(Checks { packs_ms, pack: (pack_added, pack_first), blocks_ms, block }: Checks) -> Self {
-        Self { packs_ms, pack_added, pack_first, blocks_ms, block }
-    }
-}
-
-impl From<ChecksV1> for Checks {
-    fn from(ChecksV1 { packs_ms, pack_added, pack_first, blocks_ms, block }: ChecksV1) -> Self {
-        Self { packs_ms, pack: (pack_added, pack_first), blocks_ms, block }
     }
 }
 
