@@ -399,22 +399,18 @@ pub enum StateProblem {
     /// An id counter would give out an id that is in use, or 0.
     #[error("an id counter is behind the ids in use")]
     CounterBehind,
-    /// A pool or replica is on a node that is not there.
     #[error("a pool or a replica is on an unknown node")]
     UnknownNode,
     /// A replica is in a pool that is not there, or on another node than its pool.
     #[error("a replica's pool is not on its node")]
     PoolMismatch,
-    /// A volume's list of replicas and the replicas differ.
     #[error("a volume and its replicas disagree")]
     ReplicaMismatch,
-    /// A shard's number is over the limit.
     #[error("a shard's number is over the limit")]
     ShardInvalid,
     /// Below feature level 6, a replica's pool is of another shard than its volume.
     #[error("a replica is on another shard than its volume")]
     ShardMismatch,
-    /// Two replicas of one volume are on one shard of one node.
     #[error("two replicas of one volume are on one shard of one node")]
     SharedNode,
     /// A replica is being removed that is neither dropped nor of a deleted volume, or the reverse.
@@ -434,7 +430,6 @@ pub enum StateProblem {
     /// A restore has no volume or the reverse, or a job's number was not given out.
     #[error("a job and its volume disagree")]
     JobMismatch,
-    /// A group of snapshots lacks its members, or a member its group.
     #[error("a group of snapshots and its members disagree")]
     GroupMismatch,
 }

@@ -46,7 +46,6 @@ pub const RANGE_BYTES_MAX: u64 = 8 << 20;
 /// Milliseconds between a backup's catalogs: the work that a kill can cost.
 pub const COMMIT_EVERY_MS: u64 = 60_000;
 
-/// Milliseconds of a day.
 pub const DAY_MS: u64 = 86_400_000;
 
 /// Milliseconds for which a deleted backup stays: it can come back, and a restore of it can end.

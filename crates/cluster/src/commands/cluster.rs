@@ -115,7 +115,6 @@ pub struct Rise {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InTheWay {
-    /// The node does not answer, so its version is unknown.
     #[error("{0} does not answer: start it")]
     Silent(NodeId),
     /// The node's version is too old and would halt.
@@ -127,7 +126,6 @@ pub enum InTheWay {
     /// The node's process has not opened the pool, or another process has.
     #[error("pool {1} of {0} does not serve: check its disk")]
     PoolAway(NodeId, PoolId),
-    /// The node has opened the pool, and the cluster has not recorded that start.
     #[error("the start of pool {1} of {0} is not confirmed yet: most nodes must run for that")]
     StartUnconfirmed(NodeId, PoolId),
 }

@@ -341,7 +341,6 @@ pub enum PlacementError {
         counted(*usable, "node has", "nodes have")
     )]
     NoSpace { name: String, wanted: u32, usable: u32 },
-    /// A volume can't use pools of different shards; see the message.
     #[error(
         "volume {name:?} wants {wanted} replicas, all on pools of one shard number, and none has \
          that many nodes with a working pool ({}): bring back the failed pools (see `ballastctl \
@@ -349,7 +348,6 @@ pub enum PlacementError {
         nodes_per_shard(usable)
     )]
     TooFewUsableNodesOnOneShard { name: String, wanted: u32, usable: BTreeMap<ShardId, u32> },
-    /// A volume can't use pools of different shards; see the message.
     #[code(ResourceExhausted)]
     #[error(
         "volume {name:?} wants {wanted} replicas, all on pools of one shard number, and none has \

@@ -28,10 +28,8 @@ pub enum StopCommand {
         /// The revision of the state by which the stop was found safe.
         #[stored(2, uint64)]
         seen_revision: u64,
-        /// See [`Maintenance::until_ms`].
         #[stored(3, uint64)]
         until_ms: u64,
-        /// See [`Maintenance::lasts_ms`].
         #[stored(4, uint64)]
         lasts_ms: u64,
     },
@@ -40,7 +38,6 @@ pub enum StopCommand {
     End {
         #[stored(1, uint32)]
         node: NodeId,
-        /// See [`Maintenance::until_ms`].
         #[stored(2, uint64)]
         until_ms: u64,
     },

@@ -121,18 +121,13 @@ pub enum AbandonError {
          {answering} of the {needed} nodes that it needs answer. Start the others; if their disks \
          are gone for good, format nothing and use `ballastd recover` (docs/guide/recover.md)"
     )]
-    NoQuorumToAbandon {
-        answering: usize,
-        /// How many are a majority.
-        needed: usize,
-    },
+    NoQuorumToAbandon { answering: usize, needed: usize },
     /// It serves. A node number is easy to mistype, and replacement is irreversible.
     #[error(
         "pool {pool} of {node} serves: stop the node first, if it is to be abandoned (see \
          `ballastctl pool list` for the pool that you mean)"
     )]
     PoolServes { pool: PoolId, node: NodeId },
-    /// Its node was called dead, and answers.
     #[error("{0} is not dead, it answers: move its replicas away, and remove it without --dead")]
     NodeIsAlive(NodeId),
     /// A volume, by its [`handle`], has no majority in sync without a dead node.
@@ -147,46 +142,23 @@ pub enum AbandonError {
         "pool {pool} of {node} serves, and no other replica of volume {volume:?} is known to have \
          its data: stop its node before you abandon it"
     )]
-    PoolHasLastCopy {
-        pool: PoolId,
-        node: String,
-        /// The volume's [`handle`].
-        volume: String,
-    },
+    PoolHasLastCopy { pool: PoolId, node: String, volume: String },
     /// Enough replicas of a group look well, but only a leader can tell that they are.
     #[error(
         "pool {pool} can't be abandoned yet: which replicas of {group} are in sync is not known \
          until they follow a leader; try again in a moment, and see `ballastctl status`"
     )]
-    SyncNotKnown {
-        pool: PoolId,
-        /// The group, in words.
-        group: String,
-    },
-    /// A volume has no majority in sync without it.
+    SyncNotKnown { pool: PoolId, group: String },
     #[error(
         "pool {pool} can't be abandoned: without it {left} of the {all} replicas of volume \
          {volume:?} are in sync, which is no majority; start their nodes and wait until they are \
          (`ballastctl volume show {volume}`), or take its loss with --force and --reason"
     )]
-    VolumeNeedsPool {
-        pool: PoolId,
-        /// The volume's [`handle`].
-        volume: String,
-        /// How many are in sync without the pool.
-        left: usize,
-        all: usize,
-    },
-    /// The cluster group has no majority in sync without it.
+    VolumeNeedsPool { pool: PoolId, volume: String, left: usize, all: usize },
     #[error(
         "pool {pool} can't be abandoned: without it {left} of the {all} nodes are in sync in the \
          cluster group, which is no majority; bring the others back first, or take its loss with \
          --force and --reason"
     )]
-    ClusterNeedsPool {
-        pool: PoolId,
-        /// How many are in sync without the pool.
-        left: usize,
-        all: usize,
-    },
+    ClusterNeedsPool { pool: PoolId, left: usize, all: usize },
 }

@@ -5,7 +5,6 @@ use ballast_derive::Coded;
 
 use crate::model::{ClusterState, PoolState, Volume, source_of};
 
-/// A request would provision more than the limit allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[code(ResourceExhausted)]
 #[error(
@@ -19,7 +18,6 @@ pub struct Overcommitted {
     percent: u64,
 }
 
-/// Provisioned bytes and capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Provisioning {
     /// The sizes of all volumes, once for each replica.

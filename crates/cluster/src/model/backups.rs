@@ -180,6 +180,7 @@ pub enum Work {
     Check(CheckWork),
     #[stored(18, message)]
     Follow(FollowWork),
+    /// Makes the volume its series' owner, if no other may still add to that.
     #[stored(19)]
     Promote,
 }
@@ -526,7 +527,7 @@ impl Job {
     }
 }
 
-/// All that the cluster learns of one: no address, and no secret.
+/// All that the cluster learns of a repository: no address, and no secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Repository {
     #[stored(1, string)]
@@ -708,7 +709,7 @@ impl fmt::Display for Handle {
     }
 }
 
-/// What the cluster keeps of one.
+/// A backup that its caller knows by a name and a handle, as CSI knows snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct NamedBackup {
     #[stored(1, string)]
@@ -733,7 +734,7 @@ pub struct NamedBackup {
     pub was_begun: bool,
 }
 
-/// Such a series.
+/// A series that no volume of this cluster adds to any more.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Orphan {
     /// The volume that has made it.
@@ -752,7 +753,7 @@ impl Orphan {
     }
 }
 
-/// What such a schedule remembers of its runs.
+/// What a schedule that takes its volumes as one group remembers of its runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Together {
     /// It has run, and the group is not taken yet.

@@ -100,7 +100,6 @@ impl ClusterState {
         HEADER_BYTES + version.encoded_len() + self.store().encoded_len() + volumes
     }
 
-    /// Decodes the output of [`ClusterState::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, StateError> {
         let (magic, rest) = bytes.split_first_chunk().ok_or(StateError::NotAState)?;
         if *magic != MAGIC {

@@ -172,7 +172,6 @@ pub enum NodeProblem {
     Name,
     #[error("its peer address is not host:port of at most {PEER_ADDRESS_BYTES_MAX} bytes")]
     PeerAddress,
-    /// Its labels are too many, too long, or have an empty key.
     #[error(
         "its labels are not at most {NODE_LABELS_MAX}, each with a key that is not empty and at \
          most {LABEL_BYTES_MAX} bytes in key and in value"

@@ -4,7 +4,6 @@ use super::{AsId, ClusterState, Id, Snapshot, Volume};
 use crate::shared::SharedMap;
 use crate::stored::{Record, StateProblem, Stored};
 
-/// Snapshots of several volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct SnapshotGroup {
     #[stored(1, message)]

@@ -485,7 +485,6 @@ pub enum RollbackPhase {
     Abandoned,
 }
 
-/// A flatten that has not ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
 pub struct Flatten {
     /// The snapshot revision that asked for it.
@@ -595,7 +594,6 @@ pub enum SnapshotError {
         Feature::Clones.since()
     )]
     VolumeHasSnapshots { volume: String },
-    /// A volume of that name exists, and was not made from the source that was asked for.
     #[code(AlreadyExists)]
     #[error("volume {name:?} exists and has another source: {made}; use another name")]
     VolumeSourceDiffers { name: String, made: String },

@@ -661,7 +661,6 @@ pub enum VolumeError {
     #[code(InvalidArgument)]
     #[error("{replicas} replicas for volume {name:?} are not valid: use 1, 3 or 5")]
     ReplicaCountInvalid { name: String, replicas: u32 },
-    /// A volume of that name exists, with other parameters.
     #[code(AlreadyExists)]
     #[error(
         "volume {name:?} exists and is different: {}; use another name, or ask for what it has",

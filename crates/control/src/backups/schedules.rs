@@ -1,5 +1,3 @@
-//! Sets, deletes and runs schedules.
-
 use std::time::Duration;
 
 use ballast_api::{rpc, v1 as api};

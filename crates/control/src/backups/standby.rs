@@ -192,7 +192,6 @@ pub async fn follow(control: &Control, request: api::FollowBackupsRequest) -> Re
     control.find_volume(&volume.id.to_string())
 }
 
-/// Where a promotion stands.
 #[derive(Clone, Debug)]
 pub enum Promotion {
     /// Ask again when this job has ended.
@@ -201,7 +200,6 @@ pub enum Promotion {
     Done(Option<u64>),
 }
 
-/// How a volume is promoted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum How {
     /// With the final backup of a demoted volume.

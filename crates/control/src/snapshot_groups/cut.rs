@@ -19,7 +19,6 @@ use super::Wanted;
 use crate::control::Control;
 use crate::error::{RequestError, Result};
 
-/// How an attempt has ended.
 pub(crate) enum Attempt {
     /// The group is pending, and its members are ready.
     Cut {

@@ -181,7 +181,6 @@ fn page(state: &ClusterState, after: &str, size: u32) -> api::ListSnapshotGroups
     api::ListSnapshotGroupsResponse { groups, next_page_token: next_page_token.unwrap_or_default() }
 }
 
-/// A group that was asked for.
 #[derive(Clone, Debug)]
 pub struct Created {
     /// Its members are ready.
@@ -264,7 +263,6 @@ async fn take_owed(control: &Control, schedule: &Schedule) -> bool {
     false
 }
 
-/// A group that is to be taken.
 #[derive(Clone, Copy)]
 struct Wanted<'a> {
     name: &'a str,

@@ -1,5 +1,3 @@
-//! The command line.
-
 use std::path::PathBuf;
 
 use ballast_block::size::parse_configured_size;

@@ -51,13 +51,10 @@ pub enum Step {
     Begin {
         #[stored(1, bytes)]
         add: Vec<PoolId>,
-        /// See [`Change::drop`].
         #[stored(2, uint64)]
         drop: Vec<ReplicaId>,
-        /// See [`Change::bytes`].
         #[stored(3, uint64)]
         bytes: u64,
-        /// See [`Change::motive`].
         #[stored(4, enumeration, omit_default)]
         motive: Motive,
         /// A change that only drops replicas leaves out [`Stage::Verifying`].
