@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 use ballast_block::{Feature, Level, NodeId, PoolId, VolumeId};
 use ballast_derive::Coded;
 
-use super::nodes::NodeError;
-use super::volumes::VolumeError;
 use super::{Apply, Effect};
 use crate::error::Error;
-use crate::model::{ClusterState, Maintenance, Node, PoolState, Volume, domains};
+use crate::model::{
+    ClusterState, Maintenance, Node, NodeError, PoolState, Volume, VolumeError, domains,
+};
 use crate::stored::Stored;
 
 #[derive(Clone, Debug, PartialEq, Eq, Stored)]
@@ -28,10 +28,8 @@ pub enum StopCommand {
         /// The revision of the state by which the stop was found safe.
         #[stored(2, uint64)]
         seen_revision: u64,
-        /// See [`Maintenance::until_ms`].
         #[stored(3, uint64)]
         until_ms: u64,
-        /// See [`Maintenance::lasts_ms`].
         #[stored(4, uint64)]
         lasts_ms: u64,
     },
@@ -40,7 +38,6 @@ pub enum StopCommand {
     End {
         #[stored(1, uint32)]
         node: NodeId,
-        /// See [`Maintenance::until_ms`].
         #[stored(2, uint64)]
         until_ms: u64,
     },

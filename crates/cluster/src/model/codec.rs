@@ -100,7 +100,6 @@ impl ClusterState {
         HEADER_BYTES + version.encoded_len() + self.store().encoded_len() + volumes
     }
 
-    /// Decodes the output of [`ClusterState::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, StateError> {
         let (magic, rest) = bytes.split_first_chunk().ok_or(StateError::NotAState)?;
         if *magic != MAGIC {
@@ -144,7 +143,7 @@ impl ClusterState {
             .filter(|&length| length >= limit)
     }
 
-    /// An upper bound of the length of [`ClusterState::encode`]. It allocates nothing.
+    /// An upper bound of the length of [`ClusterState::encode`].  It looks at no snapshot.
     pub fn length_at_most(&self) -> usize {
         STATE_BYTES
             + self.notices.length_at_most()

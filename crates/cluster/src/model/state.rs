@@ -7,8 +7,10 @@ use ballast_block::{
 
 use super::{
     AddedByEncode, Backups, Erasures, Keys, Lease, Node, Notices, Part, Pool, PoolState, Replica,
-    ReplicaTable, Rules, SKIPPED, Snapshot, SnapshotGroups, Volume,
+    ReplicaTable, Rules, SKIPPED, Snapshot, SnapshotError, SnapshotGroups, SnapshotPhase, Volume,
+    VolumeError, check_phase,
 };
+use crate::error::Error;
 use crate::shared::{Shared, SharedMap};
 use crate::stored::{ByKey, StateProblem, Stored, distinct};
 
@@ -265,6 +267,11 @@ impl ClusterState {
         ids.map(|id| &self.replicas[&id])
     }
 
+    /// The pools of the replicas that count.
+    pub fn pools_under(&self, part: &Part) -> impl Iterator<Item = &Pool> {
+        self.replicas_of(part.group_id).map(|replica| &self.pools[&replica.pool])
+    }
+
     /// The shard that runs a replica.
     pub fn place_of(&self, replica: &Replica) -> NodeShard {
         self.pools[&replica.pool].place()
@@ -367,6 +374,11 @@ impl ClusterState {
         Some((volume, volume.snapshots.get(id)?))
     }
 
+    /// Whether the snapshot is asked for, and its volume's group has yet to report it.
+    pub fn is_cutting(&self, id: SnapshotId) -> bool {
+        self.snapshot(id).is_some_and(|(_, snapshot)| snapshot.phase == SnapshotPhase::Cutting)
+    }
+
     pub fn snapshot_by_name(&self, name: &str) -> Option<(&Volume, &Snapshot)> {
         self.snapshot(*self.snapshot_names.get(name)?)
     }
@@ -378,7 +390,7 @@ impl ClusterState {
 
     /// Adds or replaces a record, and keeps the indexes in step.
     pub(crate) fn put_snapshot(&mut self, snapshot: Snapshot) {
-        let volume = self.volumes.get_mut(&snapshot.volume).expect("the caller found it");
+        let volume = &mut self.volumes[&snapshot.volume];
         let before = volume.snapshots.put(snapshot.clone());
         if before.is_none() {
             self.snapshot_volumes.insert(snapshot.id, snapshot.volume);
@@ -393,6 +405,26 @@ impl ClusterState {
     /// Drops a record in phase deleting.
     pub(crate) fn drop_snapshot(&mut self, id: SnapshotId) {
         let volume = self.snapshot_volumes.remove(&id).expect("the caller found it");
-        self.volumes.get_mut(&volume).expect("it is indexed").snapshots.remove(id);
+        self.volumes[&volume].snapshots.remove(id);
+    }
+
+    /// A volume that users may change.
+    pub(crate) fn usable(&self, id: VolumeId) -> Result<&Volume, Error> {
+        let volume = self.volume(id).filter(|volume| !volume.is_deleted());
+        let volume = volume.ok_or(VolumeError::UnknownVolume { volume: id })?;
+        volume.check_not_restoring()?;
+        check_phase(&volume.name, volume.phase)?;
+        Ok(volume)
+    }
+
+    /// The listed snapshot of that name or id.
+    pub fn find_snapshot(&self, name_or_id: &str) -> Option<(&Volume, &Snapshot)> {
+        let by_id = || self.listed(SnapshotId(uuid::Uuid::try_parse(name_or_id).ok()?)).ok();
+        self.snapshot_by_name(name_or_id).or_else(by_id)
+    }
+
+    pub(crate) fn listed(&self, id: SnapshotId) -> Result<(&Volume, &Snapshot), Error> {
+        let found = self.snapshot(id).filter(|(_, snapshot)| snapshot.is_listed());
+        found.ok_or(SnapshotError::UnknownSnapshot { snapshot: id }.into())
     }
 }

@@ -1,16 +1,16 @@
-//! Sets, deletes and runs schedules.
-
 use std::time::Duration;
 
 use ballast_api::{rpc, v1 as api};
 use ballast_block::VolumeId;
 use ballast_cluster::ClusterState;
 use ballast_cluster::backups::calendar::Calendar;
-use ballast_cluster::backups::schedules::{check_name, find};
-use ballast_cluster::backups::{BackupCommand, Id, Run, Schedule, Seen, SetSchedule};
+use ballast_cluster::backups::schedules::find;
+use ballast_cluster::backups::{
+    BackupCommand, Run, Schedule, Seen, SetSchedule, check_schedule_name,
+};
 use ballast_secure::Role;
 
-use super::{absent, repository};
+use super::repository;
 use crate::control::Control;
 use crate::error::{Result, invalid};
 use crate::report::count;
@@ -129,14 +129,14 @@ pub async fn set(
     joining: &[String],
     leaving: &[String],
 ) -> Result<Schedule> {
-    check_name(&schedule.name)?;
+    check_schedule_name(&schedule.name)?;
     Calendar::new(&schedule.cron, &schedule.zone)?;
     control.read_barrier().await?;
     if let Some(name) = &mut schedule.repository {
         *name = repository(control, name).await?.name;
     }
-    let ids = |names: &[String]| -> Result<Vec<Id>> {
-        names.iter().map(|name| Ok(control.find_volume(name)?.id.0.into())).collect()
+    let ids = |names: &[String]| -> Result<Vec<VolumeId>> {
+        names.iter().map(|name| Ok(control.find_volume(name)?.id)).collect()
     };
     let (joining, leaving, name) = (ids(joining)?, ids(leaving)?, schedule.name.clone());
     let now_ms = control.env.wall_ms();
@@ -198,8 +198,8 @@ pub(crate) async fn run(
         schedule: schedule.seen(),
         done_ms,
         at_ms,
-        random: VolumeId::from_random(control.env.random_16()).0.into(),
-        absent: absent(control),
+        random: control.new_id(),
+        absent: control.absent(),
         no_room: no_room.map_or_default(|error| error.to_string()),
     };
     control.decide(BackupCommand::Run(run).into()).await

@@ -3,25 +3,134 @@
 //! A worker's word counts only under the job's newest epoch. An open job keeps its snapshot. What
 //! is special about restores is in `restores.rs`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use ballast_block::{NodeId, PoolId, SnapshotId, VolumeId};
 
 use super::standby::{self, following, switching};
-use super::{
-    Ask, BackupError, Finish, Report, Take, named, orphans, restores, shortened, together,
-};
-use crate::commands::backups;
+use super::{named, orphans, restores};
 use crate::error::Error;
 use crate::limits::{JOB_POOL_PERCENT_MAX, SERIES_JOBS_MAX};
 use crate::model::{
-    BackupWork, ClusterState, Edit, End, Holder, Id, Job, Last, Outcome, Pool, PoolState, Progress,
-    Series, Snapshot, Volume, Work,
+    BackupError, BackupWork, CheckWork, ClusterState, Edit, End, Found, Holder, Id, Job, Last,
+    Outcome, Pool, PoolState, Progress, Series, Snapshot, Together, Volume, Work, shortened,
 };
+use crate::stored::Stored;
 
 /// Jobs that stay listed after their end: enough for whoever waits for one to see how it ended.
 const ENDED_JOBS_MAX: usize = 128;
 
-pub(super) fn nodes(numbers: &[u32]) -> Vec<NodeId> {
-    numbers.iter().copied().map(NodeId).collect()
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+pub struct Ask {
+    /// For a backup, apply fills in the series and the name, and a snapshot if there is none.
+    #[stored(1, message)]
+    pub job: Job,
+    /// See [`crate::CreateSnapshot::absent`].
+    #[stored(2, uint32)]
+    pub absent: Vec<NodeId>,
+    /// A backup begins a new series, and leaves the volume's old one as it is.
+    #[stored(3, bool)]
+    pub begins_anew: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
+pub struct Take {
+    #[stored(1, uint64)]
+    pub job: u64,
+    /// The [`Job::heard_at`] that the sender has seen for long enough.
+    #[stored(2, uint64)]
+    pub heard_at: Option<u64>,
+    /// Apply fills in the epoch.
+    #[stored(3, message)]
+    pub holder: Holder,
+    #[stored(4, uint64)]
+    pub at_ms: u64,
+    #[stored(5, uint32)]
+    pub absent: Vec<NodeId>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
+pub struct Report {
+    #[stored(1, uint64)]
+    pub job: u64,
+    #[stored(2, uint64)]
+    pub epoch: u64,
+    #[stored(3, message)]
+    pub progress: Progress,
+    /// The worker gives the job up. With an empty text it is only stopping, and the next need not
+    /// wait.
+    #[stored(4, string)]
+    pub gives_up: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
+pub struct Finish {
+    #[stored(1, uint64)]
+    pub job: u64,
+    /// `None` if no worker says so.
+    #[stored(2, uint64)]
+    pub epoch: Option<u64>,
+    #[stored(3, message)]
+    pub end: End,
+    #[stored(4, string)]
+    pub problem: String,
+    #[stored(5, message)]
+    pub progress: Option<Progress>,
+    #[stored(6, message)]
+    pub found: Option<Found>,
+    /// For a restore test that may follow.
+    #[stored(7, uint32)]
+    pub absent: Vec<NodeId>,
+    /// What a restore has found calls for this check of its series.
+    #[stored(8, message)]
+    pub check: Option<CheckWork>,
+    /// A backup has failed because the series has another owner.
+    #[stored(9, bool)]
+    pub is_taken_over: bool,
+    /// A check has found an orphan without backups, or with another owner.
+    #[stored(10, bool)]
+    pub is_series_over: bool,
+}
+
+impl Finish {
+    /// The end of a job that no worker reports.
+    pub fn new(job: u64, outcome: Outcome, at_ms: Option<u64>, problem: &str) -> Self {
+        let end = End { outcome, at_ms, backup: None };
+        Self { job, end, problem: problem.to_owned(), ..Self::default() }
+    }
+}
+
+/// The open jobs that a worker could do now, unless one has them: restores first, then the other
+/// urgent ones, then by age.
+///
+/// Jobs that change one series run one after the other, in the order of their cuts. So a backup
+/// that is cut when it is taken lets those go first that are cut already.
+pub fn due(state: &ClusterState) -> impl Iterator<Item = &Job> {
+    fn series(job: &Job) -> (&String, Id) {
+        (&job.repository, job.series)
+    }
+    let (restores, others): (Vec<_>, Vec<_>) = state.backups.open().partition(|job| job.fills());
+    let with_cut = others.iter().filter(|job| job.snapshot().is_some());
+    let (with_cut, mut busy) =
+        (BTreeSet::from_iter(with_cut.map(|job| series(job))), BTreeSet::new());
+    let taken = others.iter().filter(|job| job.holder.is_some());
+    let taken = BTreeMap::from_iter(taken.map(|job| (series(job), job.number)));
+    let others = others.into_iter().filter(move |job| {
+        let is_uncut = matches!(job.work, Work::Backup(BackupWork { snapshot: None, .. }));
+        let is_passed = taken.get(&series(job)).is_some_and(|number| *number != job.number);
+        if is_passed || (is_uncut && with_cut.contains(&series(job))) {
+            return false;
+        }
+        busy.insert(series(job)) && !job.snapshot().is_some_and(|id| state.is_cutting(id))
+    });
+    let (urgent, others): (Vec<_>, Vec<_>) = others.partition(|job| job.is_urgent());
+    restores.into_iter().filter(|job| restores::can_begin(state, job)).chain(urgent).chain(others)
+}
+
+/// The urgent jobs that a worker has, or that only other jobs can keep waiting.
+pub fn urgent(state: &ClusterState) -> impl Iterator<Item = &Job> {
+    let all = state.backups.open().filter(|job| job.is_urgent());
+    all.filter(|job| !job.fills() || restores::can_begin(state, job))
 }
 
 pub(super) fn ask(state: &mut ClusterState, ask: Ask) -> Result<bool, Error> {
@@ -30,7 +139,7 @@ pub(super) fn ask(state: &mut ClusterState, ask: Ask) -> Result<bool, Error> {
         return Ok(false);
     }
     state.backups.repository(&job.repository)?;
-    if let Work::Backup(work) = job.what() {
+    if let Work::Backup(work) = &job.work {
         let volume = volume_to_back_up(state, &job)?;
         if !work.is_final
             && volume.standby().is_some_and(|standby| standby.repository == job.repository)
@@ -46,13 +155,13 @@ pub(super) fn ask(state: &mut ClusterState, ask: Ask) -> Result<bool, Error> {
         return Err(BackupError::TooManyJobs { name: job.name }.into());
     }
     let restore = state.backups.open().filter(is_beside).find(|other| other.restore().is_some());
-    match (job.what(), restore) {
+    match (&job.work, restore) {
         (Work::Restore(_), _) => unreachable!("a restore comes with its volume"),
-        (Work::Edit(work), Some(restore)) if work.edit() != Edit::Undelete => {
+        (Work::Edit(work), Some(restore)) if work.edit != Edit::Undelete => {
             return Err(BackupError::BeingRestored { job: restore.number }.into());
         }
         (Work::Backup(BackupWork { snapshot: None, .. }), _) => {
-            cut(state, &mut job, &nodes(&absent))?;
+            cut(state, &mut job, &absent)?;
         }
         _ => {}
     }
@@ -63,7 +172,7 @@ pub(super) fn ask(state: &mut ClusterState, ask: Ask) -> Result<bool, Error> {
 
 fn volume_to_back_up<'a>(state: &'a ClusterState, job: &Job) -> Result<&'a Volume, Error> {
     let Some(snapshot) = job.snapshot() else {
-        return state.usable(job.volume.unwrap_or_default().volume());
+        return state.usable(job.volume.unwrap_or_default());
     };
     let (volume, snapshot) = state.listed(snapshot)?;
     snapshot.check_ready()?;
@@ -72,18 +181,18 @@ fn volume_to_back_up<'a>(state: &'a ClusterState, job: &Job) -> Result<&'a Volum
 
 /// Makes it a job for the volume's series. Its first has the volume's own id.
 pub(super) fn of_volume(job: Job, volume: &Volume) -> Job {
-    let known = volume.series().iter().find(|series| series.repository == job.repository);
+    let known = volume.series_in(&job.repository);
     let series = known.map_or(volume.id.0.into(), |series| series.id);
-    Job { series, volume: Some(volume.id.0.into()), name: volume.name.clone(), ..job }
+    Job { series, volume: Some(volume.id), name: volume.name.clone(), ..job }
 }
 
 /// Asks for the hidden snapshot of a backup, which the caller must hold before the command ends.
 fn cut(state: &mut ClusterState, job: &mut Job, absent: &[NodeId]) -> Result<(), Error> {
-    let id = job.volume.expect("a backup has a volume").volume();
+    let id = job.volume.expect("a backup has a volume");
     let snapshot = state.draft_snapshot(id, job.id.snapshot(), job.asked_ms)?;
     check_room(state, id, absent)?;
-    if let Some(Work::Backup(work)) = &mut job.work {
-        work.snapshot = Some(snapshot.id.0.into());
+    if let Work::Backup(work) = &mut job.work {
+        work.snapshot = Some(snapshot.id);
     }
     state.ask_group(snapshot);
     Ok(())
@@ -96,10 +205,8 @@ pub(crate) fn check_room(
     absent: &[NodeId],
 ) -> Result<(), Error> {
     let volume = &state.volumes[&id];
-    let pools = state.replicas_of(volume.part.group_id).map(|replica| &state.pools[&replica.pool]);
-    if let Some(pool) =
-        pools.filter(|pool| !absent.contains(&pool.node)).find(|pool| is_too_full(pool))
-    {
+    let mut pools = state.pools_under(&volume.part);
+    if let Some(pool) = pools.find(|pool| !absent.contains(&pool.node) && is_too_full(pool)) {
         let (volume, pool, node) = (volume.name.clone(), pool.id, pool.node);
         return Err(BackupError::PoolTooFullForBackup { volume, pool, node }.into());
     }
@@ -117,18 +224,15 @@ pub(super) fn add(state: &mut ClusterState, job: Job) -> u64 {
     state.backups.last_job += 1;
     let number = state.backups.last_job;
     job.snapshot().into_iter().for_each(|snapshot| hold(state, snapshot));
-    if let (Work::Backup(_), Some(volume)) = (job.what(), job.volume) {
-        orphans::keep(state, volume.volume(), |series| {
+    if let (Work::Backup(_), Some(volume)) = (&job.work, job.volume) {
+        orphans::keep(state, volume, |series| {
             series.repository == job.repository && series.id != job.series
         });
         // A volume that had lost the record of its first series continues it.
         state.backups.orphans.remove(&(job.repository.clone(), job.series));
-        let volume = state.volumes.get_mut(&volume.volume()).expect("the caller found it");
+        let volume = &mut state.volumes[&volume];
         let all = &mut volume.backups.get_or_insert_default().series;
-        if !all
-            .iter()
-            .any(|series| (&series.repository, series.id) == (&job.repository, job.series))
-        {
+        if !all.iter().any(|series| job.is_for(series)) {
             all.retain(|series| series.repository != job.repository);
             let (repository, id, visited_ms) = (job.repository.clone(), job.series, job.asked_ms);
             all.push(Series { repository, id, visited_ms, ..Series::default() });
@@ -145,17 +249,18 @@ fn hold(state: &mut ClusterState, id: SnapshotId) {
 
 pub(super) fn take(state: &mut ClusterState, take: Take) -> bool {
     let is_meant = |job: &&Job| (job.number, job.heard_at) == (take.job, take.heard_at);
-    let Some(mut job) = backups::due(state).find(is_meant).cloned() else { return false };
+    let Some(mut job) = due(state).find(is_meant).cloned() else { return false };
     let epoch = state.revision + 1;
-    if let Work::Backup(BackupWork { snapshot: None, .. }) = job.what() {
-        if let Err(error) = cut(state, &mut job, &nodes(&take.absent)) {
+    if let Work::Backup(BackupWork { snapshot: None, .. }) = &job.work {
+        if let Err(error) = cut(state, &mut job, &take.absent) {
             fail(state, job.number, &error.to_string());
             return true;
         }
         hold(state, job.snapshot().expect("it was just cut"));
     }
     if job.fills() {
-        restores::lease(state, &job, take.at_ms);
+        let volume = job.volume.expect("it fills one");
+        restores::lease_to(state, volume, restores::HOST, false, take.at_ms);
     }
     (job.holder, job.heard_at) = (Some(Holder { epoch, ..take.holder }), Some(epoch));
     job.begun_ms.get_or_insert(take.at_ms);
@@ -187,7 +292,7 @@ fn bounded(progress: Progress) -> Progress {
 pub(super) fn finish(state: &mut ClusterState, mut finish: Finish) -> Result<bool, Error> {
     let is_meant = |job: &&Job| finish.epoch.is_none_or(|epoch| job.is_held_under(epoch));
     let Some(job) = state.backups.open.get(&finish.job).filter(is_meant) else { return Ok(false) };
-    if finish.end.outcome() == Outcome::Cancelled
+    if finish.end.outcome == Outcome::Cancelled
         && job.restore().is_some_and(|restore| restore.is_in_doubt)
     {
         return Err(BackupError::JobInDoubt { job: job.number }.into());
@@ -199,13 +304,11 @@ pub(super) fn finish(state: &mut ClusterState, mut finish: Finish) -> Result<boo
 }
 
 pub(super) fn cancel(state: &mut ClusterState, job: u64, problem: &str) {
-    let end = End { outcome: Outcome::Cancelled.into(), ..End::default() };
-    self::end(state, Finish { job, end, problem: problem.to_owned(), ..Finish::default() });
+    end(state, Finish::new(job, Outcome::Cancelled, None, problem));
 }
 
 pub(crate) fn fail(state: &mut ClusterState, job: u64, problem: &str) {
-    let end = End { outcome: Outcome::Failed.into(), ..End::default() };
-    self::end(state, Finish { job, end, problem: problem.to_owned(), ..Finish::default() });
+    end(state, Finish::new(job, Outcome::Failed, None, problem));
 }
 
 /// Ends the open jobs that are `such`, and returns whether there were any.
@@ -225,14 +328,14 @@ pub(super) fn end(state: &mut ClusterState, finish: Finish) {
     job.progress = finish.progress.clone().map_or(job.progress, bounded);
     (job.end, job.problem) = (Some(finish.end), shortened(&finish.problem));
     named::note_end(state, &job);
-    match job.what() {
+    match &job.work {
         Work::Restore(_) => restores::end(state, &job),
         Work::Follow(work) => following::end(state, &job, work),
-        Work::Promote(_) => switching::end(state, &job),
+        Work::Promote => switching::end(state, &job),
         Work::Backup(_) | Work::Edit(_) | Work::Check(_) => {
-            if let Some(series) = series_of(state, job.volume.map(Id::volume), &job) {
+            if let Some(series) = series_of(state, job.volume, &job) {
                 note_end(series, &job, &finish);
-                restores::test_if_due(state, &job, &nodes(&finish.absent));
+                restores::test_if_due(state, &job, &finish.absent);
             }
         }
     }
@@ -242,12 +345,12 @@ pub(super) fn end(state: &mut ClusterState, finish: Finish) {
     if let Some(work) = finish.check.filter(|_| job.fills()) {
         restores::have_checked(state, &job, work);
     }
-    together::note_end(state, &job);
+    count_for_group(state, &job);
     // Last: the entry that deletes the snapshot must find that the series needs its bookmark.
     if let Some((_, snapshot)) = job.snapshot().and_then(|id| state.snapshot(id)) {
         state.keep_if_needed(Snapshot { jobs: snapshot.jobs - 1, ..snapshot.clone() });
     }
-    if let Some(Work::Edit(work)) = &mut job.work {
+    if let Work::Edit(work) = &mut job.work {
         // Thousands of them in each ended job would fill the state.
         work.backups = Vec::new();
     }
@@ -266,20 +369,32 @@ pub(super) fn series_of<'a>(
         return Some(&mut orphan.series);
     }
     let all = &mut state.volumes.get_mut(&volume?)?.backups.as_mut()?.series;
-    all.iter_mut().find(|series| (&series.repository, series.id) == (&job.repository, job.series))
+    all.iter_mut().find(|series| job.is_for(series))
 }
 
 fn note_end(series: &mut Series, job: &Job, finish: &Finish) {
     series.found = finish.found.unwrap_or(series.found);
     series.visited_ms = finish.end.at_ms.unwrap_or(series.visited_ms);
-    let Work::Backup(work) = job.what() else { return };
-    if finish.end.outcome() != Outcome::Cancelled {
+    let Work::Backup(work) = &job.work else { return };
+    if finish.end.outcome != Outcome::Cancelled {
         series.problem.clone_from(&job.problem);
     }
     series.is_taken_over |= finish.is_taken_over;
     if let Some((backup, snapshot)) = finish.end.backup.zip(work.snapshot) {
-        series.last = Some(Last { backup, snapshot });
+        series.last = Some(Last { backup, snapshot: snapshot.0.into() });
         (series.takes_over, series.is_taken_over) = (false, false);
+    }
+}
+
+/// Counts a job that has ended towards its group.
+fn count_for_group(state: &mut ClusterState, job: &Job) {
+    let Work::Backup(work) = &job.work else { return };
+    let is_its = |together: &Together| together.last_ms == job.asked_ms && together.missing > 0;
+    let together =
+        state.backups.schedules.get(&work.schedule).and_then(|schedule| schedule.together.as_ref());
+    if together.is_some_and(is_its) && job.end.is_some_and(|end| end.outcome == Outcome::Done) {
+        let schedule = state.backups.schedules.get_mut(&work.schedule).expect("it was found");
+        schedule.together.get_or_insert_default().missing -= 1;
     }
 }
 
@@ -299,11 +414,8 @@ pub(crate) fn make_room(state: &mut ClusterState, pool: PoolId) -> bool {
             .filter(|(_, snapshot)| !snapshot.is_listed() && snapshot.clones == 0)
             .map(|held| held.0);
         let scratch = job.restore().and_then(|restore| restore.tested_by).and(job.volume);
-        let mut volumes =
-            of_snapshot.into_iter().chain(scratch.and_then(|id| state.volume(id.volume())));
-        volumes.any(|volume| {
-            state.replicas_of(volume.part.group_id).any(|replica| replica.pool == pool)
-        })
+        let mut volumes = of_snapshot.into_iter().chain(scratch.and_then(|id| state.volume(id)));
+        volumes.any(|volume| state.pools_under(&volume.part).any(|own| own.id == pool))
     })
 }
 
@@ -317,8 +429,8 @@ pub(crate) fn note_lost(state: &mut ClusterState, snapshot: SnapshotId) {
 pub(crate) fn recover(state: &mut ClusterState, skipped: u64) {
     // That log may have made a standby's result its only whole snapshot, so failing must spare it.
     for number in Vec::from_iter(state.backups.open.keys().copied()) {
-        let job = state.backups.open.get_mut(&number).expect("it was found");
-        if let Some(Work::Follow(work)) = &mut job.work {
+        let job = &mut state.backups.open[&number];
+        if let Work::Follow(work) = &mut job.work {
             work.result = None;
         }
     }

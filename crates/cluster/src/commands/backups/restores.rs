@@ -5,17 +5,17 @@
 
 use ballast_block::{Epoch, Feature, Level, NodeId, VolumeId};
 
+use super::jobs;
+use super::jobs::Finish;
 use super::standby::following;
-use super::{BackupError, Finish, jobs, schedules};
-use crate::commands::snapshots::SnapshotError;
-use crate::commands::volumes::{self, CreateVolume};
-use crate::commands::{Apply, Effect, backups, placement, requests};
+use crate::commands::creation::{CreateVolume, check_backup, check_create_volume};
+use crate::commands::{Apply, Effect, placement, requests};
 use crate::error::Error;
 use crate::limits::SNAPSHOT_POOL_PERCENT_MAX;
 use crate::model::{
-    CheckWork, ClusterState, Content, Edit, End, FollowWork, Id, Job, Lease, LeaseMode, LeaseOwner,
-    Outcome, Profile, Replica, ReplicaState, RestoreTest, RestoreWork, Series, Standby, Volume,
-    VolumeBackups, VolumePhase, Work,
+    BackupError, CheckWork, ClusterState, Edit, FollowWork, Id, Job, Lease, LeaseMode, LeaseOwner,
+    Outcome, Profile, Replica, RestoreTest, RestoreWork, Series, Standby, Volume, VolumeBackups,
+    VolumePhase, Work, shortened,
 };
 use crate::stored::{StateProblem, Stored};
 
@@ -44,15 +44,14 @@ pub struct RestoreVolume {
 
 impl RestoreVolume {
     fn check_work(self) -> Result<Self, StateProblem> {
-        let is_restore = matches!(self.job.work, Some(Work::Restore(_) | Work::Follow(_)));
-        is_restore.then_some(self).ok_or(StateProblem::JobMismatch)
+        self.job.fills().then_some(self).ok_or(StateProblem::JobMismatch)
     }
 }
 
 pub(crate) fn begin(state: &mut ClusterState, command: RestoreVolume) -> Result<Effect, Error> {
     let RestoreVolume { create, job, asked, max_age_seconds, request } = command;
     if let Some(volume) = state.volume_by_name(&create.name) {
-        check_same(volume, Some(&asked))?;
+        check_backup(volume, Some(&asked))?;
         check_request(volume, request)?;
         return Ok(Effect::volume(volume, false));
     }
@@ -65,7 +64,7 @@ pub(crate) fn begin(state: &mut ClusterState, command: RestoreVolume) -> Result<
     let backup =
         job.restore().map(|restore| restore.backup).or(job.follow().map(|follow| follow.backup));
     let backup = backup.expect("decoding has checked it");
-    let deletes_it = |job: &&Job| matches!(job.what(), Work::Edit(job) if job.edit() != Edit::Undelete && job.backups.contains(&backup));
+    let deletes_it = |job: &&Job| matches!(&job.work, Work::Edit(job) if job.edit != Edit::Undelete && job.backups.contains(&backup));
     if let Some(deletion) = state.backups.open().find(deletes_it) {
         return Err(BackupError::BackupBeingDeleted { job: deletion.number }.into());
     }
@@ -86,30 +85,14 @@ pub(crate) fn begin(state: &mut ClusterState, command: RestoreVolume) -> Result<
         let repository = job.repository.clone();
         backups.standby = Some(Standby { repository, max_age_seconds, ..Standby::default() });
     } else {
-        backups.restoring =
-            Some(jobs::add(state, Job { volume: Some(id.0.into()), name, ..job.clone() }));
+        backups.restoring = Some(jobs::add(state, Job { volume: Some(id), name, ..job.clone() }));
     }
-    state.volumes.get_mut(&id).expect("it was made").backups = Some(Box::new(backups));
+    state.volumes[&id].backups = Some(Box::new(backups));
     if let Some(work) = first {
         let (base, begun, result) = Default::default();
         following::add(state, id, job, FollowWork { is_first: true, base, begun, result, ..work });
     }
     Ok(Effect::volume(&state.volumes[&id], true))
-}
-
-/// Refuses unless an existing volume was made from that backup, or from none.
-pub fn check_same(volume: &Volume, asked: Option<&str>) -> Result<(), Error> {
-    let from = volume
-        .backups
-        .as_ref()
-        .map(|backups| &*backups.restored_from)
-        .filter(|origin| !origin.is_empty());
-    if from == asked {
-        return Ok(());
-    }
-    let made =
-        from.map_or("it is from no backup".to_owned(), |origin| format!("it is from {origin}"));
-    Err(SnapshotError::VolumeSourceDiffers { name: volume.name.clone(), made }.into())
 }
 
 /// Refuses if another request has restored an existing volume: the same words may mean a newer
@@ -121,24 +104,29 @@ pub fn check_request(volume: &Volume, request: Option<Id>) -> Result<(), Error> 
 
 /// Whether a worker may have a job that fills a volume.
 pub(super) fn can_begin(state: &ClusterState, job: &Job) -> bool {
-    let volume = || state.volume(job.volume?.volume());
+    let volume = || state.volume(job.volume?);
     job.restore().is_none_or(|restore| !restore.is_in_doubt)
         && volume().is_some_and(|volume| volume.phase == VolumePhase::Ready)
 }
 
 fn volume_of<'a>(state: &'a mut ClusterState, job: &Job) -> &'a mut Volume {
-    let volume = job.volume.and_then(|id| state.volumes.get_mut(&id.volume()));
+    let volume = job.volume.and_then(|id| state.volumes.get_mut(&id));
     volume.expect("a restore's volume stays until it has ended")
 }
 
-/// Fences the job's earlier workers.
-pub(super) fn lease(state: &mut ClusterState, job: &Job, acquired_at_ms: u64) {
+/// Replaces a volume's leases by one that no host has, which fences all earlier writers.
+pub(super) fn lease_to(
+    state: &mut ClusterState,
+    id: VolumeId,
+    host: &str,
+    read_only: bool,
+    at_ms: u64,
+) {
     let epoch = Epoch::new(state.revision + 1).expect("one was added");
-    let (host, mode, reason) = (HOST.to_owned(), LeaseMode::SingleNodeWriter, String::new());
-    let owner = LeaseOwner::Nobody.at(state.level);
-    let volume = volume_of(state, job);
+    let (host, mode, reason) = (host.to_owned(), LeaseMode::SingleNodeWriter, String::new());
+    let (owner, volume) = (LeaseOwner::Nobody.at(state.level), &mut state.volumes[&id]);
     volume.leases =
-        vec![Lease { host, mode, read_only: false, epoch, acquired_at_ms, reason, owner }];
+        vec![Lease { host, mode, read_only, epoch, acquired_at_ms: at_ms, reason, owner }];
     volume.last_epoch = Some(epoch);
     volume.lease_revision += 1;
 }
@@ -148,8 +136,8 @@ pub(super) fn release(volume: &mut Volume) {
 }
 
 pub(super) fn doubt(state: &mut ClusterState, number: u64) {
-    let job = state.backups.open.get_mut(&number).expect("the caller found it");
-    if let Some(Work::Restore(work)) = &mut job.work {
+    let job = &mut state.backups.open[&number];
+    if let Work::Restore(work) = &mut job.work {
         (work.is_in_doubt, job.holder) = (true, None);
     }
     let job = job.clone();
@@ -162,13 +150,12 @@ pub(super) fn end(state: &mut ClusterState, job: &Job) {
     release(volume);
     volume.backups.as_mut().expect("it was restoring").restoring = None;
     let (id, tested_by) = (volume.id, job.restore().and_then(|restore| restore.tested_by));
-    if tested_by.is_some() || !matches!(end.outcome(), Outcome::Done | Outcome::Damaged) {
+    if tested_by.is_some() || !matches!(end.outcome, Outcome::Done | Outcome::Damaged) {
         state.begin_removal(id);
     }
-    let source =
-        tested_by.and_then(|id| state.snapshot(id.snapshot())).map(|(volume, _)| volume.id);
+    let source = tested_by.and_then(|id| state.snapshot(id)).map(|(volume, _)| volume.id);
     // Only a worker's verdict says anything of the backup, and only that has a time.
-    if let Some(at_ms) = end.at_ms.filter(|_| end.outcome() != Outcome::Cancelled)
+    if let Some(at_ms) = end.at_ms.filter(|_| end.outcome != Outcome::Cancelled)
         && let Some(series) = jobs::series_of(state, source, job)
     {
         let seconds = at_ms.saturating_sub(job.begun_ms.unwrap_or(at_ms)) / 1000;
@@ -179,21 +166,18 @@ pub(super) fn end(state: &mut ClusterState, job: &Job) {
 /// A restore writes no catalog. So if the series is this cluster's, a check marks what it has
 /// found, and the next backup does not build on that.
 pub(super) fn have_checked(state: &mut ClusterState, restore: &Job, work: CheckWork) {
-    let is_its =
-        |repository: &String, series| (repository, series) == (&restore.repository, restore.series);
-    let work = Some(Work::Check(work));
-    if state.backups.open().any(|job| is_its(&job.repository, job.series) && job.work == work) {
+    let work = Work::Check(work);
+    let is_beside =
+        |job: &Job| (&job.repository, job.series) == (&restore.repository, restore.series);
+    if state.backups.open().any(|job| is_beside(job) && job.work == work) {
         return;
     }
-    let owner = state
-        .volumes()
-        .find(|volume| volume.own_series().any(|series| is_its(&series.repository, series.id)));
-    let (id, repository) = (schedules::derive(restore.id, "check"), restore.repository.clone());
+    let owner =
+        state.volumes().find(|volume| volume.own_series().any(|series| restore.is_for(series)));
+    let (id, repository) = (restore.id.derive("check"), restore.repository.clone());
     let asked_ms = restore.end.and_then(|end| end.at_ms).unwrap_or(restore.asked_ms);
-    if let Some(job) = owner.map(|volume| {
-        jobs::of_volume(Job { id, repository, work, asked_ms, ..Job::default() }, volume)
-    }) {
-        jobs::add(state, job);
+    if let Some(volume) = owner {
+        jobs::add(state, jobs::of_volume(Job::new(id, repository, work, asked_ms), volume));
     }
 }
 
@@ -203,18 +187,14 @@ pub(crate) fn cancel(state: &mut ClusterState, volume: VolumeId) -> Result<bool,
     else {
         return Ok(false);
     };
-    let end = End { outcome: Outcome::Cancelled.into(), ..End::default() };
-    let problem = "its volume was deleted".to_owned();
-    jobs::finish(state, Finish { job, end, problem, ..Finish::default() })
+    jobs::finish(state, Finish::new(job, Outcome::Cancelled, None, "its volume was deleted"))
 }
 
 /// Ends the restores whose volumes have no replica left, and so will never have a leader.
 pub(crate) fn note_lost_pool(state: &mut ClusterState) {
     jobs::fail_all(state, "the pools of its volume are lost", |state, job| {
-        let volume = job.restore().and(job.volume).and_then(|id| state.volume(id.volume()));
-        let is_lost = |replica: &Replica| {
-            !matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready)
-        };
+        let volume = job.restore().and(job.volume).and_then(|id| state.volume(id));
+        let is_lost = |replica: &Replica| !replica.state.may_serve();
         volume.is_some_and(|volume| state.replicas_of(volume.part.group_id).all(is_lost))
     });
 }
@@ -223,19 +203,18 @@ pub(crate) fn note_lost_pool(state: &mut ClusterState) {
 pub(super) fn test_if_due(state: &mut ClusterState, backup: &Job, absent: &[NodeId]) {
     let Some((at_ms, test)) = due_test(state, backup) else { return };
     let begun = scratch_for(state, test, absent).and_then(|command| begin(state, command));
-    let source = backup.volume.map(Id::volume);
-    if let (Err(error), Some(series)) = (begun, jobs::series_of(state, source, backup)) {
-        let problem = backups::shortened(&format!("no scratch volume could be made: {error}"));
+    if let (Err(error), Some(series)) = (begun, jobs::series_of(state, backup.volume, backup)) {
+        let problem = shortened(&format!("no scratch volume could be made: {error}"));
         series.test = Some(RestoreTest { at_ms, seconds: 0, problem });
     }
 }
 
 fn due_test(state: &ClusterState, backup: &Job) -> Option<(u64, Job)> {
-    let (Work::Backup(work), end) = (backup.what(), backup.end?) else { return None };
+    let (Work::Backup(work), end) = (&backup.work, backup.end?) else { return None };
     let period_ms = state.backups.schedules.get(&work.schedule)?.test_seconds? * 1000;
     let (volume, snapshot) = state.snapshot(backup.snapshot()?)?;
-    let last = volume.backups.as_ref()?.series_in(&backup.repository)?.test.as_ref();
-    let at_ms = end.at_ms.filter(|_| end.outcome() == Outcome::Done)?;
+    let last = volume.series_in(&backup.repository)?.test.as_ref();
+    let at_ms = end.at_ms.filter(|_| end.outcome == Outcome::Done)?;
     let is_recent =
         |test: &RestoreTest| test.problem.is_empty() && test.at_ms.abs_diff(at_ms) < period_ms;
     let is_running = |job: &Job| job.series == backup.series && job.restore().is_some();
@@ -244,20 +223,20 @@ fn due_test(state: &ClusterState, backup: &Job) -> Option<(u64, Job)> {
     }
     let work = RestoreWork {
         backup: end.backup?,
-        content: Content::of(&snapshot.content),
+        content: snapshot.content.clone(),
         tested_by: work.snapshot,
         ..RestoreWork::default()
     };
-    let (id, repository) = (schedules::derive(backup.id, "test"), backup.repository.clone());
-    let (work, series) = (Some(Work::Restore(work)), backup.series);
-    Some((at_ms, Job { id, repository, series, work, asked_ms: at_ms, ..Job::default() }))
+    let job =
+        Job::new(backup.id.derive("test"), backup.repository.clone(), Work::Restore(work), at_ms);
+    Some((at_ms, Job { series: backup.series, ..job }))
 }
 
 /// A volume of one replica, on a pool that it would not fill.
 fn scratch_for(state: &ClusterState, job: Job, absent: &[NodeId]) -> Result<RestoreVolume, Error> {
     let (source, snapshot) = job.snapshot().and_then(|id| state.snapshot(id)).expect("it is held");
     let create = CreateVolume {
-        volume: job.id.volume(),
+        volume: VolumeId(job.id.uuid()),
         name: format!("restore-test-{}", &job.id.uuid().simple().to_string()[..12]),
         size_bytes: snapshot.size_bytes,
         replicas: 1,
@@ -268,7 +247,7 @@ fn scratch_for(state: &ClusterState, job: Job, absent: &[NodeId]) -> Result<Rest
         key: source.encryption.as_ref().map(|encryption| encryption.key.clone()),
         profile: Profile::default(),
     };
-    volumes::check_create_volume(&create)?;
+    check_create_volume(&create)?;
     for (_, pool) in placement::choose(state, &create)?.1 {
         let space = state.pools[&pool].space;
         if space.used_bytes + snapshot.data_bytes

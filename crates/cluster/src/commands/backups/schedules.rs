@@ -6,54 +6,55 @@
 use std::collections::BTreeSet;
 
 use ballast_block::limits::NAME_BYTES_MAX;
-use ballast_block::{SnapshotId, VolumeId};
-use sha2::{Digest, Sha256};
+use ballast_block::{NodeId, SnapshotId, VolumeId};
 
 use super::calendar::{self, Calendar};
-use super::{BackupError, Run, Seen, SetSchedule, jobs, together};
-use crate::commands::backups;
+use super::{jobs, together};
 use crate::error::Error;
-use crate::limits::{
-    SCHEDULE_NAME_BYTES_MAX, SCHEDULED_SNAPSHOTS_MAX, SCHEDULES_MAX, VOLUME_SCHEDULES_MAX,
-};
+use crate::limits::{SCHEDULED_SNAPSHOTS_MAX, SCHEDULES_MAX};
 use crate::model::{
-    BackupWork, ClusterState, Id, Job, Listing, Schedule, Snapshot, Volume, VolumePhase, Work,
-    is_name,
+    AsId, BackupError, BackupWork, ClusterState, Id, Job, Listing, Schedule, Seen, Snapshot,
+    Volume, Work, check_schedule_name, check_schedule_names, shortened,
 };
+use crate::stored::Stored;
 
-pub fn check_name(name: &str) -> Result<(), Error> {
-    match is_name(name) && name.len() <= SCHEDULE_NAME_BYTES_MAX {
-        true => Ok(()),
-        false => Err(BackupError::ScheduleNameInvalid(backups::shortened(name)).into()),
-    }
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
+pub struct SetSchedule {
+    /// Its revision is the one that the sender saw; 0 if there was no such schedule.
+    #[stored(1, message)]
+    pub schedule: Schedule,
+    #[stored(2, message, repeated, with = AsId)]
+    pub joining: Vec<VolumeId>,
+    #[stored(3, message, repeated, with = AsId)]
+    pub leaving: Vec<VolumeId>,
 }
 
-/// Checks the schedules that a volume is to have. They need not exist yet.
-pub fn check_names(volume: &str, names: &BTreeSet<String>) -> Result<(), Error> {
-    if names.len() > VOLUME_SCHEDULES_MAX {
-        return Err(BackupError::TooManySchedulesOfVolume(volume.to_owned()).into());
-    }
-    names.iter().try_for_each(|name| check_name(name))
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
+pub struct Run {
+    #[stored(1, message)]
+    pub schedule: Seen,
+    /// Its new [`Schedule::done_ms`].
+    #[stored(2, uint64)]
+    pub done_ms: u64,
+    /// `None` only sets that.
+    #[stored(3, uint64)]
+    pub at_ms: Option<u64>,
+    /// The ids of snapshots and jobs derive from it.
+    #[stored(4, message)]
+    pub random: Id,
+    #[stored(5, uint32)]
+    pub absent: Vec<NodeId>,
+    /// Why the state takes no more snapshots or jobs; empty if it does.
+    #[stored(6, string)]
+    pub no_room: String,
 }
 
 pub fn find<'a>(state: &'a ClusterState, name: &str) -> Result<&'a Schedule, Error> {
     let found = state.backups.schedules.get(name);
-    found.ok_or_else(|| BackupError::UnknownSchedule(backups::shortened(name)).into())
+    found.ok_or_else(|| BackupError::UnknownSchedule(shortened(name)).into())
 }
 
 impl Schedule {
-    /// Whether its runs include that volume.
-    pub fn is_for(&self, volume: &Volume) -> bool {
-        let is_usable = volume.is_live() && volume.phase_for_users() == VolumePhase::Ready;
-        let is_usable = is_usable && volume.standby().is_none();
-        is_usable && (self.is_for_all || volume.profile.schedules.contains(&self.name))
-    }
-
-    /// How a command names it.
-    pub fn seen(&self) -> Seen {
-        Seen { name: self.name.clone(), revision: self.revision }
-    }
-
     /// Its times; `None` if this machine lacks its time zone.
     pub fn calendar(&self) -> Option<Calendar> {
         Calendar::new(&self.cron, &self.zone).ok()
@@ -64,7 +65,7 @@ impl Schedule {
 pub(super) fn set(state: &mut ClusterState, command: SetSchedule) -> Result<bool, Error> {
     let SetSchedule { mut schedule, joining, leaving } = command;
     let name = schedule.name.clone();
-    check_name(&name)?;
+    check_schedule_name(&name)?;
     let before = state.backups.schedules.get(&name);
     if before.map_or(0, |schedule| schedule.revision) != schedule.revision {
         return Err(BackupError::ScheduleMovedOn(name).into());
@@ -84,14 +85,14 @@ pub(super) fn set(state: &mut ClusterState, command: SetSchedule) -> Result<bool
         None => {}
     }
     for id in &joining {
-        let volume = state.usable(id.volume())?;
+        let volume = state.usable(*id)?;
         let names = volume.profile.schedules.iter().chain([&name]).cloned().collect();
-        check_names(&volume.name, &names)?;
+        check_schedule_names(&volume.name, &names)?;
     }
     for (id, joins) in
         joining.iter().map(|id| (id, true)).chain(leaving.iter().map(|id| (id, false)))
     {
-        let Some(volume) = state.volumes.get_mut(&id.volume()) else { continue };
+        let Some(volume) = state.volumes.get_mut(id) else { continue };
         match joins {
             true => volume.profile.schedules.insert(name.clone()),
             false => volume.profile.schedules.remove(&name),
@@ -99,7 +100,7 @@ pub(super) fn set(state: &mut ClusterState, command: SetSchedule) -> Result<bool
     }
     if let Some(mut together) = schedule.together.take() {
         let stays = |volume: &Volume| !schedule.is_for_all && schedule.is_for(volume);
-        together.members.retain(|id| state.volume(id.volume()).is_some_and(stays));
+        together.members.retain(|&id| state.volume(id).is_some_and(stays));
         schedule.together = Some(together);
     }
     schedule.revision = state.revision + 1;
@@ -119,7 +120,7 @@ pub(super) fn delete(state: &mut ClusterState, seen: &Seen) -> Result<bool, Erro
     let names_it = |volume: &&Volume| volume.profile.schedules.contains(&seen.name);
     let members = Vec::from_iter(state.volumes().filter(names_it).map(|volume| volume.id));
     for id in &members {
-        state.volumes.get_mut(id).expect("it was found").profile.schedules.remove(&seen.name);
+        state.volumes[id].profile.schedules.remove(&seen.name);
     }
     let existed = seen.revision != 0 && state.backups.schedules.remove(&seen.name).is_some();
     Ok(existed || !members.is_empty())
@@ -142,7 +143,7 @@ pub(super) fn run(state: &mut ClusterState, run: &Run) -> bool {
             Some(repository) => ask_for_backups(state, (run, at_ms), repository, &volumes),
             None => cut_snapshots(state, (run, at_ms), &volumes),
         };
-        schedule.problem = backups::shortened(&match &problems[..] {
+        schedule.problem = shortened(&match &problems[..] {
             [] => String::new(),
             [one] => one.clone(),
             [first, more @ ..] => format!("{first} (and {} more volumes)", more.len()),
@@ -151,12 +152,6 @@ pub(super) fn run(state: &mut ClusterState, run: &Run) -> bool {
     (schedule.done_ms, schedule.revision) = (run.done_ms, state.revision + 1);
     state.backups.schedules.insert(schedule.name.clone(), schedule);
     true
-}
-
-/// Another random id from a random one, the same on every replica.
-pub(crate) fn derive(random: Id, purpose: &str) -> Id {
-    let sum = Sha256::new().chain_update(random.uuid()).chain_update(purpose).finalize();
-    VolumeId::from_random(*sum.first_chunk().expect("it has 32 bytes")).0.into()
 }
 
 /// Skips the volumes whose last job of this schedule is still open. Returns the problems.
@@ -171,18 +166,12 @@ fn ask_for_backups(
     }
     let work = BackupWork { schedule: run.schedule.name.clone(), ..BackupWork::default() };
     let is_own =
-        |job: &&Job| matches!(job.what(), Work::Backup(other) if other.schedule == work.schedule);
+        |job: &&Job| matches!(&job.work, Work::Backup(other) if other.schedule == work.schedule);
     let busy =
         BTreeSet::from_iter(state.backups.open().filter(is_own).filter_map(|job| job.volume));
-    for volume in volumes.iter().filter(|id| !busy.contains(&id.0.into())) {
-        let (id, repository) = (derive(run.random, &volume.to_string()), repository.to_owned());
-        let job = Job {
-            id,
-            repository,
-            work: Some(Work::Backup(work.clone())),
-            asked_ms,
-            ..Job::default()
-        };
+    for volume in volumes.iter().filter(|id| !busy.contains(id)) {
+        let (id, repository) = (run.random.derive(&volume.to_string()), repository.to_owned());
+        let job = Job::new(id, repository, Work::Backup(work.clone()), asked_ms);
         jobs::add(state, jobs::of_volume(job, &state.volumes[volume]));
     }
     Vec::new()
@@ -194,7 +183,7 @@ fn cut_snapshots(
     (run, at_ms): (&Run, u64),
     volumes: &[VolumeId],
 ) -> Vec<String> {
-    let (schedule, absent) = (&run.schedule.name, jobs::nodes(&run.absent));
+    let schedule = &run.schedule.name;
     let mut cut = |id: &VolumeId| -> Result<(), Error> {
         let volume = &state.volumes[id];
         if volume
@@ -205,8 +194,8 @@ fn cut_snapshots(
             return Ok(());
         }
         let draft =
-            state.draft_snapshot(*id, derive(run.random, &id.to_string()).snapshot(), at_ms)?;
-        state.check_fills(*id, &absent)?;
+            state.draft_snapshot(*id, run.random.derive(&id.to_string()).snapshot(), at_ms)?;
+        state.check_fills(*id, &run.absent)?;
         let name = snapshot_name(state, schedule, &volume.name, at_ms);
         state.ask_group(Snapshot {
             name,
@@ -269,7 +258,7 @@ pub fn overdue(state: &ClusterState, now_ms: u64) -> Vec<Overdue<'_>> {
             continue;
         };
         for volume in state.volumes().filter(|volume| schedule.is_for(volume)) {
-            let series = volume.series().iter().find(|series| series.repository == *repository);
+            let series = volume.series_in(repository);
             let good_ms = series.and_then(|series| series.found.good_ms);
             // A backup from the future would hide all that are missed until then.
             let is_fresh =

@@ -3,13 +3,14 @@
 //! Apply can't have volumes hold their writes. So a run only notes that a group is owed, and the
 //! cluster group's leader takes it. For backups the members stay hidden, and each gets a job.
 
-use super::{Seen, jobs, schedules};
-use crate::commands::backups;
+use ballast_block::VolumeId;
+
+use super::jobs;
 use crate::error::Error;
 use crate::limits::GROUP_VOLUMES_MAX;
 use crate::model::{
-    BackupWork, ClusterState, Id, Job, Outcome, Schedule, Snapshot, SnapshotGroup, SnapshotPhase,
-    Together, Volume, Work,
+    BackupWork, ClusterState, Id, Job, Schedule, Seen, Snapshot, SnapshotGroup, SnapshotPhase,
+    Volume, Work, shortened,
 };
 
 /// The series that hold the rest of the groups which `job` makes a backup for.
@@ -18,15 +19,14 @@ pub fn other_series(state: &ClusterState, schedule: &Schedule, job: &Job) -> Vec
         return Vec::new();
     }
     let members = state.volumes().filter(|volume| schedule.is_for(volume));
-    let series =
-        members.filter_map(|volume| Some(volume.backups.as_ref()?.series_in(&job.repository)?.id));
+    let series = members.filter_map(|volume| Some(volume.series_in(&job.repository)?.id));
     series.filter(|id| *id != job.series).take(GROUP_VOLUMES_MAX).collect()
 }
 
 /// Skips the time while a job of the last one is open: all volumes must begin together.
 pub(super) fn run(state: &ClusterState, schedule: &mut Schedule) {
     let is_own =
-        |job: &Job| matches!(job.what(), Work::Backup(work) if work.schedule == schedule.name);
+        |job: &Job| matches!(&job.work, Work::Backup(work) if work.schedule == schedule.name);
     if !state.backups.open().any(is_own) {
         let is_owed = state.volumes().any(|volume| schedule.is_for(volume));
         schedule.together.get_or_insert_default().is_owed = is_owed;
@@ -45,7 +45,7 @@ pub(crate) fn owing<'a>(state: &'a ClusterState, seen: &Seen) -> Option<&'a Sche
 
 /// Notes why a group is still owed. Returns whether that is news.
 pub(crate) fn note_problem(state: &mut ClusterState, seen: &Seen, problem: &str) -> bool {
-    let problem = backups::shortened(problem);
+    let problem = shortened(problem);
     let is_news = owing(state, seen).is_some_and(|schedule| schedule.problem != problem);
     if is_news {
         state.backups.schedules.get_mut(&seen.name).expect("it was found").problem = problem;
@@ -62,20 +62,15 @@ pub(crate) fn settle(
 ) -> Result<(), Error> {
     let mut schedule = state.backups.schedules[name].clone();
     let together = schedule.together.as_mut().expect("it owes a group");
-    let mut gone = Vec::<Id>::new();
+    let mut gone = Vec::<VolumeId>::new();
     if let Some(repository) = &schedule.repository {
         state.backups.repository(repository)?;
         for member in &group.members {
             let snapshot = Some(member.snapshot);
             let work = BackupWork { snapshot, schedule: name.to_owned(), ..BackupWork::default() };
-            let job = Job {
-                id: schedules::derive(member.snapshot, "backup"),
-                repository: repository.clone(),
-                work: Some(Work::Backup(work)),
-                asked_ms: group.created_at_ms,
-                ..Job::default()
-            };
-            jobs::add(state, jobs::of_volume(job, &state.volumes[&member.volume.volume()]));
+            let id = Id::from(member.snapshot.0).derive("backup");
+            let job = Job::new(id, repository.clone(), Work::Backup(work), group.created_at_ms);
+            jobs::add(state, jobs::of_volume(job, &state.volumes[&member.volume]));
         }
         let cut = Vec::from_iter(group.members.iter().map(|member| member.volume));
         gone.extend(together.members.iter().filter(|id| !cut.contains(id)));
@@ -92,9 +87,8 @@ pub(crate) fn settle(
     Ok(())
 }
 
-fn left_out(state: &ClusterState, schedule: &str, id: Id) -> String {
-    let volume =
-        state.volume(id.volume()).map_or(id.uuid().to_string(), |volume| volume.name.clone());
+fn left_out(state: &ClusterState, schedule: &str, id: VolumeId) -> String {
+    let volume = state.volume(id).map_or(id.to_string(), |volume| volume.name.clone());
     format!(
         "volume {volume} is deleted or demoted, so the backups that were made with it all stay. \
          `ballastctl schedule set {schedule}` lets them expire"
@@ -118,18 +112,6 @@ pub(crate) fn is_in_turn(state: &ClusterState, schedule: &Schedule, group: &Snap
         volume.standby().is_none()
             && !others.any(|id| volume.snapshots.get(id).is_some_and(is_later))
     })
-}
-
-/// Counts a job that has ended towards its group.
-pub(super) fn note_end(state: &mut ClusterState, job: &Job) {
-    let Work::Backup(work) = job.what() else { return };
-    let is_its = |together: &Together| together.last_ms == job.asked_ms && together.missing > 0;
-    let together =
-        state.backups.schedules.get(&work.schedule).and_then(|schedule| schedule.together.as_ref());
-    if together.is_some_and(is_its) && job.end.is_some_and(|end| end.outcome() == Outcome::Done) {
-        let schedule = state.backups.schedules.get_mut(&work.schedule).expect("it was found");
-        schedule.together.get_or_insert_default().missing -= 1;
-    }
 }
 
 /// The groups that a schedule no longer keeps. One that lacks a member is a bad one.

@@ -16,28 +16,27 @@
 
 use std::collections::BTreeSet;
 
-use ballast_block::{Feature, GroupId, NodeId, PoolId, ReplicaId, VolumeId};
+use ballast_block::{Feature, NodeId, PoolId, ReplicaId, VolumeId};
 
-use super::ReplicaError;
 use super::checks::check_begin;
 use super::founders::give_up;
-use crate::commands::volumes::{VolumeError, end_goal_with_change, goal_left};
+use crate::commands::volumes::{end_goal_with_change, goal_left};
 use crate::commands::{Effect, truncated};
 use crate::error::Error;
 use crate::model::{
-    Cause, Change, Changes, ClusterState, Condition, Motive, Part, Pool, PoolState, Replica,
-    ReplicaState, Stage, Volume, carries_clones, clones_in_the_way, source_of,
+    Cause, Change, ClusterState, Condition, Motive, Part, Pool, PoolState, Replica, ReplicaError,
+    ReplicaState, Stage, Volume, VolumeError, carries_clones, clones_in_the_way, source_of,
 };
 use crate::stored::Stored;
 
-/// Length of [`Changes::problem`], in bytes: a sentence that names a few nodes.
+/// Length of `Changes::problem`, in bytes: a sentence that names a few nodes.
 const PROBLEM_BYTES_MAX: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub struct ChangeReplicas {
     #[stored(1, bytes)]
     pub volume: VolumeId,
-    /// The [`Changes::revision`] that the sender saw.
+    /// The `Changes::revision` that the sender saw.
     #[stored(2, uint64)]
     pub seen_revision: u64,
     #[stored(3..=10)]
@@ -52,13 +51,10 @@ pub enum Step {
     Begin {
         #[stored(1, bytes)]
         add: Vec<PoolId>,
-        /// See [`Change::drop`].
         #[stored(2, uint64)]
         drop: Vec<ReplicaId>,
-        /// See [`Change::bytes`].
         #[stored(3, uint64)]
         bytes: u64,
-        /// See [`Change::motive`].
         #[stored(4, enumeration, omit_default)]
         motive: Motive,
         /// A change that only drops replicas leaves out [`Stage::Verifying`].
@@ -69,7 +65,7 @@ pub enum Step {
     /// name the revision that the sender saw *before* the verification began.
     #[stored(9, bool)]
     Verified,
-    /// Cancels a change in [`Stage::Verifying`], and keeps the text as [`Changes::problem`].
+    /// Cancels a change in [`Stage::Verifying`], and keeps the text as `Changes::problem`.
     #[stored(10, string)]
     NotVerified(String),
     /// Keep the replicas as they are.
@@ -177,10 +173,10 @@ pub(crate) fn change_replicas(
             return Err(moved_on(&before));
         }
         Step::Verified if is_goal_withdrawn(state, &before) => cancel(state, id, Cause::NotNeeded),
-        Step::Verified => set_stage(&mut volume_mut(state, id).part, Stage::Filling, 0),
+        Step::Verified => set_stage(&mut state.volumes[&id].part, Stage::Filling, 0),
         Step::NotVerified(problem) => {
             cancel(state, id, Cause::NotVerified);
-            volume_mut(state, id).part.changes.problem = truncated(problem, PROBLEM_BYTES_MAX);
+            state.volumes[&id].part.changes.problem = truncated(problem, PROBLEM_BYTES_MAX);
         }
         Step::Cancel(cause) => {
             check_cancel(state, &before)?;
@@ -197,7 +193,7 @@ pub(crate) fn change_replicas(
             cancel(state, id, cause);
         }
         Step::SkipDamaged => {
-            if let Some(change) = &mut volume_mut(state, id).part.changes.open {
+            if let Some(change) = &mut state.volumes[&id].part.changes.open {
                 change.skips_damaged = true;
             }
         }
@@ -208,14 +204,10 @@ pub(crate) fn change_replicas(
         }
     }
     trim_goal(state, id);
-    let volume = volume_mut(state, id);
+    let volume = &mut state.volumes[&id];
     changed |= *volume != before;
     volume.part.changes.revision += u64::from(changed);
     Ok(Effect::volume(volume, changed))
-}
-
-fn volume_mut(state: &mut ClusterState, id: VolumeId) -> &mut Volume {
-    state.volumes.get_mut(&id).expect("the caller found it")
 }
 
 fn moved_on(volume: &Volume) -> Error {
@@ -237,11 +229,11 @@ fn begin(
         if motive == Motive::Goal {
             return Err(moved_on(volume));
         }
-        volume_mut(state, volume.id).goal.replicas = None;
+        state.volumes[&volume.id].goal.replicas = None;
     }
     let add: Vec<_> =
         add.iter().map(|&pool| state.add_replica(volume.part.group_id, pool)).collect();
-    let volume = volume_mut(state, volume.id);
+    let volume = &mut state.volumes[&volume.id];
     volume.part.changes.cancelled = None;
     volume.part.changes.problem.clear();
     if add.is_empty() && drop.is_empty() {
@@ -294,7 +286,7 @@ pub fn check_cancel(state: &ClusterState, volume: &Volume) -> Result<(), Error> 
 }
 
 fn cancel(state: &mut ClusterState, id: VolumeId, cause: Cause) {
-    let changes = &mut volume_mut(state, id).part.changes;
+    let changes = &mut state.volumes[&id].part.changes;
     let Some(change) = changes.open.as_mut().filter(|change| change.stage != Stage::Cancelled)
     else {
         return;
@@ -308,7 +300,7 @@ fn cancel(state: &mut ClusterState, id: VolumeId, cause: Cause) {
 }
 
 fn trim_goal(state: &mut ClusterState, id: VolumeId) {
-    volume_mut(state, id).goal = goal_left(state, &state.volumes[&id]);
+    state.volumes[&id].goal = goal_left(state, &state.volumes[&id]);
 }
 
 /// Whether the open change is a goal's reduction, and that goal has changed or the planner was
@@ -325,7 +317,7 @@ pub(crate) fn is_goal_withdrawn(state: &ClusterState, volume: &Volume) -> bool {
 pub(crate) fn note_repair(state: &mut ClusterState, id: VolumeId) {
     if state.volumes[&id].part.is_verifying() {
         cancel(state, id, Cause::Repair);
-        volume_mut(state, id).part.changes.revision += 1;
+        state.volumes[&id].part.changes.revision += 1;
     }
 }
 
@@ -351,7 +343,7 @@ fn approve(
         return Err(moved_on(volume));
     }
     let may_switch = volume.part.is_switching() || clones_in_the_way(state, volume).is_empty();
-    let volume = volume_mut(state, volume.id);
+    let volume = &mut state.volumes[&volume.id];
     let stage = if may_switch { Stage::Switching } else { Stage::MovingClones };
     set_stage(&mut volume.part, stage, term);
     // The leader commits this revision to the volume's log before it switches. A later leader sees
@@ -373,12 +365,12 @@ fn report(
     match change.stage {
         _ if has_switched => {
             finish(state, volume, change, voters);
-            volume_mut(state, volume.id).part.changes.switched_at = (term, index);
+            state.volumes[&volume.id].part.changes.switched_at = (term, index);
         }
         Stage::Switching => {
             let have_moved = change.add.iter().any(|&id| carries_clones(state, volume, id));
             let stage = if have_moved { Stage::MovingClones } else { Stage::Filling };
-            set_stage(&mut volume_mut(state, volume.id).part, stage, term);
+            set_stage(&mut state.volumes[&volume.id].part, stage, term);
             cancel_if_hopeless(state, volume.id);
         }
         Stage::Cancelled if change.add.iter().all(|id| !learners.contains(id)) => {
@@ -387,16 +379,15 @@ fn report(
         Stage::Verifying | Stage::Filling | Stage::MovingClones | Stage::Cancelled => {}
     }
     if volume.part.is_switching() {
-        replace_lost(state, volume);
+        replace_lost(state, &volume.part);
     }
     Ok(())
 }
 
 /// Makes up for a replacement pool that started during the switch, and so got no replica of the
 /// volume, nor of its clones.
-fn replace_lost(state: &mut ClusterState, volume: &Volume) {
-    let pools =
-        state.replicas_of(volume.part.group_id).filter_map(|replica| state.pool(replica.pool));
+fn replace_lost(state: &mut ClusterState, part: &Part) {
+    let pools = state.pools_under(part);
     for old in pools.filter(|pool| pool.state == PoolState::Lost).copied().collect::<Vec<_>>() {
         let works = |pool: &&Pool| pool.state == PoolState::Ok;
         let Some(&Pool { id: new, .. }) = state.pools_of(old.node, old.shard).find(works) else {
@@ -418,7 +409,7 @@ fn finish(
     let gone: Vec<ReplicaId> = change.drop.iter().copied().filter(|id| !is_needed(id)).collect();
     let nodes = |ids: &[ReplicaId]| Vec::from_iter(ids.iter().map(|id| state.replicas[id].node));
     let (left, reached) = (nodes(&gone), nodes(&change.add));
-    let after = volume_mut(state, volume.id);
+    let after = &mut state.volumes[&volume.id];
     let is_chosen = change.motive == Motive::Asked && !change.drop.is_empty();
     after.chosen_nodes.retain(|node| !left.contains(node) || reached.contains(node) && !is_chosen);
     if is_chosen {
@@ -435,13 +426,13 @@ fn finish(
 
 /// Ends the open change, and has the pools remove `gone`, which are no members.
 fn close(state: &mut ClusterState, id: VolumeId, gone: &[ReplicaId]) {
-    volume_mut(state, id).part.changes.open = None;
+    state.volumes[&id].part.changes.open = None;
     for replica in gone {
         if state.replicas[replica].state == ReplicaState::Lost {
             state.replicas.remove(replica);
         } else {
             state.replicas.set_state(*replica, ReplicaState::Removing);
-            volume_mut(state, id).part.changes.dropped.push(*replica);
+            state.volumes[&id].part.changes.dropped.push(*replica);
         }
     }
 }
@@ -475,7 +466,7 @@ pub(crate) fn note_lost_pool(state: &mut ClusterState) {
     let open = state.volumes().filter(|volume| volume.part.change().is_some());
     for id in open.map(|volume| volume.id).collect::<Vec<_>>() {
         if cancel_if_hopeless(state, id) {
-            volume_mut(state, id).part.changes.revision += 1;
+            state.volumes[&id].part.changes.revision += 1;
         }
     }
 }
@@ -491,18 +482,6 @@ pub(crate) fn note_successor(part: &mut Part, old: &Replica, new: ReplicaId) {
     part.replicas.sort_unstable();
 }
 
-/// Deletes the records of dropped replicas whose data is gone.
-pub(crate) fn delete_removed(state: &mut ClusterState, group_id: GroupId) {
-    let Some(volume) = state.volume_of_group(group_id) else { return };
-    let id = volume.id;
-    for replica in volume.part.changes.dropped.clone() {
-        if state.replicas[&replica].state == ReplicaState::Removed {
-            state.replicas.remove(&replica);
-            volume_mut(state, id).part.changes.dropped.retain(|id| *id != replica);
-        }
-    }
-}
-
 /// Cancels each change that would leave fewer replicas, for a recovery: the lost log may have.
 pub(crate) fn cancel_reductions(state: &mut ClusterState) {
     let is_due = |volume: &&Volume| {
@@ -512,13 +491,6 @@ pub(crate) fn cancel_reductions(state: &mut ClusterState) {
     };
     for id in Vec::from_iter(state.volumes().filter(is_due).map(|volume| volume.id)) {
         cancel(state, id, Cause::Recovered);
-        volume_mut(state, id).part.changes.revision += 1;
+        state.volumes[&id].part.changes.revision += 1;
     }
-}
-
-/// Ends the change of a volume that is being deleted: all its replicas go alike.
-pub(crate) fn note_deleted(part: &mut Part) {
-    let all: BTreeSet<ReplicaId> = part.all_replicas().collect();
-    part.replicas = all.into_iter().collect();
-    part.changes = Changes { revision: part.changes.revision, ..Changes::default() };
 }

@@ -7,22 +7,51 @@
 use ballast_block::limits::NAME_BYTES_MAX;
 use ballast_block::{NodeId, Sequence, SnapshotId, VolumeId};
 
-use super::{FlattenVolume, RollbackVolume, SnapshotError};
-use crate::commands::leases::{LeaseError, Leased};
 use crate::commands::{Effect, replay};
 use crate::error::Error;
 use crate::model::{
-    ClusterState, Flatten, Listing, PoolState, Rollback, RollbackPhase, Snapshot, Start, Volume,
+    ClusterState, Flatten, LeaseError, Leased, Listing, PoolState, Rollback, RollbackPhase,
+    Snapshot, SnapshotError, Start, Volume,
 };
+use crate::stored::Stored;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+pub struct RollbackVolume {
+    #[stored(1, bytes)]
+    pub volume: VolumeId,
+    #[stored(2, bytes)]
+    pub snapshot: SnapshotId,
+    /// The [`crate::Rewrites::rollbacks`] that the caller saw. With it, a late repetition of the
+    /// command undoes no newer write.
+    #[stored(3, uint64)]
+    pub seen_rollbacks: u64,
+    /// For a snapshot of the present contents, see [`crate::CreateSnapshot::random`]; `None` = take none.
+    #[stored(4, bytes)]
+    pub keep: Option<SnapshotId>,
+    /// End the volume's leases, which otherwise prevent this.
+    #[stored(5, bool)]
+    pub force: bool,
+    /// Leave zeroes where no replica can read the snapshot.
+    #[stored(6, bool)]
+    pub skip_damaged: bool,
+    /// The proposer's wall clock, milliseconds since 1970. For display only.
+    #[stored(7, uint64)]
+    pub at_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+pub struct FlattenVolume {
+    #[stored(1, bytes)]
+    pub volume: VolumeId,
+    /// Leave zeroes where no replica can read the base.
+    #[stored(2, bool)]
+    pub skip_damaged: bool,
+    /// The space that it will take on each pool at most, in bytes, as the proposer counted it.
+    #[stored(3, uint64)]
+    pub adds_bytes: u64,
+}
 
 impl Volume {
-    /// Refuses while the volume holds a mixture of two moments.
-    pub(crate) fn check_not_rolling_back(&self) -> Result<(), Error> {
-        let Some(rollback) = self.rewrites.rolling_back() else { return Ok(()) };
-        let (volume, snapshot) = (self.name.clone(), rollback.to_name.clone());
-        Err(SnapshotError::VolumeRollingBack { volume, snapshot }.into())
-    }
-
     /// Refuses if `adds_bytes` more would take one of its pools over `percent` of its capacity. The
     /// pools of `absent` nodes are left out. The error ends with `remedy`.
     pub fn check_room(
@@ -32,11 +61,8 @@ impl Volume {
         absent: &[NodeId],
         remedy: &'static str,
     ) -> Result<(), Error> {
-        let pools =
-            state.replicas_of(self.part.group_id).map(|replica| &state.pools[&replica.pool]);
-        for pool in
-            pools.filter(|pool| pool.state != PoolState::Lost && !absent.contains(&pool.node))
-        {
+        let pools = state.pools_under(&self.part).filter(|pool| pool.state != PoolState::Lost);
+        for pool in pools.filter(|pool| !absent.contains(&pool.node)) {
             let most = pool.space.capacity_bytes / 100 * percent;
             let room_bytes = most.saturating_sub(pool.space.used_bytes);
             if adds_bytes > room_bytes {
@@ -52,13 +78,6 @@ impl Volume {
             }
         }
         Ok(())
-    }
-
-    /// Asks the group for a flatten, under a number that it has not seen.
-    pub(crate) fn ask_to_flatten(&mut self, skip_damaged: bool, adds_bytes: u64) {
-        self.snapshot_revision += 1;
-        let number = self.snapshot_revision;
-        self.rewrites.flatten = Some(Flatten { number, skip_damaged, adds_bytes });
     }
 }
 
@@ -95,7 +114,7 @@ pub(crate) fn roll_back(
         kept_as = Some(name.clone());
         state.ask_group(Snapshot { name, listing: Listing::Listed, ..hidden });
     }
-    let volume = state.volumes.get_mut(&id).expect("it was found");
+    let volume = &mut state.volumes[&id];
     volume.snapshot_revision = number;
     volume.lease_revision += u64::from(!volume.leases.is_empty());
     let ended = std::mem::take(&mut volume.leases);
@@ -157,7 +176,7 @@ pub(crate) fn flatten(state: &mut ClusterState, command: &FlattenVolume) -> Resu
     if is_asked || !volume.can_be_flattened() {
         return Ok(Effect::volume(volume, false));
     }
-    let volume = state.volumes.get_mut(&command.volume).expect("it was found");
+    let volume = &mut state.volumes[&command.volume];
     volume.ask_to_flatten(command.skip_damaged, command.adds_bytes);
     Ok(Effect::volume(volume, true))
 }
@@ -183,7 +202,7 @@ pub(super) fn note_flattened(
 
 /// Notes that the rewrites up to number `ended` are over. Returns whether anything has changed.
 pub(super) fn note_ended(state: &mut ClusterState, id: VolumeId, ended: u64) -> bool {
-    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    let volume = &mut state.volumes[&id];
     if volume.rewrites.open().is_none_or(|number| number > ended) {
         return false;
     }
@@ -202,7 +221,7 @@ pub(super) fn note_ended(state: &mut ClusterState, id: VolumeId, ended: u64) -> 
 /// Lets the base of a flattened clone go once no snapshot of the clone reads it. It waits for no
 /// replica: one that is behind lacks its base until it has caught up (hazard **missing-base**).
 pub(super) fn release_unread_base(state: &mut ClusterState, id: VolumeId) -> bool {
-    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    let volume = &mut state.volumes[&id];
     let is_unread = volume.rewrites.flattened.is_some() && volume.snapshots_on_base().count() == 0;
     let Some(base) = volume.base().filter(|_| is_unread).cloned() else { return false };
     let snapshot = base.snapshot;

@@ -9,84 +9,83 @@ pub(super) mod following;
 pub(crate) mod switching;
 
 use ballast_block::limits::NAME_BYTES_MAX;
-use ballast_block::{Epoch, SnapshotId, VolumeId};
-use prost::{Message, Oneof};
+use ballast_block::{Epoch, NodeId, SnapshotId, VolumeId};
 
-use super::{BackupError, jobs, restores, shortened};
+use super::{jobs, restores};
 use crate::error::Error;
 use crate::model::{
-    ClusterState, FollowWork, Id, Job, Lease, LeaseMode, LeaseOwner, Listing, PromoteWork, Series,
-    Snapshot, SnapshotPhase, Standby, Volume, VolumePhase, Work,
+    AsId, BackupError, ClusterState, FollowWork, Id, Listing, Series, Snapshot, Standby, Volume,
+    VolumePhase, shortened,
 };
+use crate::stored::Stored;
 
 /// The host of the lease that keeps hosts out.
 const HOST: &str = "standby";
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub struct StandbyCommand {
-    #[prost(message, required, tag = "1")]
-    pub volume: Id,
+    #[stored(1, message, with = AsId)]
+    pub volume: VolumeId,
     /// The volume's, as the sender saw it. Each change of its part raises that.
-    #[prost(uint64, tag = "2")]
+    #[stored(2, uint64)]
     pub lease_revision: u64,
     /// The id of the job or the snapshot that it makes.
-    #[prost(message, required, tag = "3")]
+    #[stored(3, message)]
     pub random: Id,
-    #[prost(uint64, tag = "4")]
+    #[stored(4, uint64)]
     pub at_ms: u64,
     /// For a demotion: the nodes whose pools' fill is not known to be current.
-    #[prost(uint32, repeated, tag = "12")]
-    pub absent: Vec<u32>,
-    /// Always present.
-    #[prost(oneof = "Step", tags = "5, 6, 7, 8, 9, 10, 11")]
-    pub step: Option<Step>,
+    #[stored(12, uint32)]
+    pub absent: Vec<NodeId>,
+    #[stored(5..=11)]
+    pub step: Step,
 }
 
-#[derive(Clone, PartialEq, Eq, Oneof)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub enum Step {
     /// Ends the volume's writes, and asks for a final backup in this repository.
-    #[prost(string, tag = "5")]
+    #[stored(5, string)]
     Demote(String),
     /// Makes it a standby.
-    #[prost(message, tag = "6")]
+    #[stored(6, message)]
     Follow(Followed),
     /// Asks for a job, unless it has one.
-    #[prost(message, tag = "7")]
+    #[stored(7, message)]
     Update(FollowWork),
     /// The job that is held under this epoch has written all: cuts its result.
-    #[prost(uint64, tag = "8")]
+    #[stored(8, uint64)]
     Cut(u64),
     /// Asks for a job that promotes it, unless it has one.
-    #[prost(message, tag = "9")]
-    Promote(PromoteWork),
+    #[stored(9)]
+    Promote,
     /// Promotes it now.
-    #[prost(message, tag = "10")]
+    #[stored(10, message)]
     Force(Forced),
     /// Sets [`Standby::problem`].
-    #[prost(string, tag = "11")]
+    #[stored(11, string)]
     Note(String),
 }
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Followed {
-    #[prost(string, tag = "1")]
+    #[stored(1, string)]
     pub repository: String,
-    #[prost(message, required, tag = "2")]
+    #[stored(2, message)]
     pub series: Id,
-    #[prost(uint64, tag = "3")]
+    #[stored(3, uint64)]
     pub max_age_seconds: u64,
     /// It is in doubt, and its leader has said that a job has half written it.
-    #[prost(bool, tag = "4")]
+    #[stored(4, bool)]
     pub is_half_written: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Forced {
     /// It is in doubt, and its leader has said that the head is whole.
-    #[prost(bool, tag = "1")]
+    #[stored(1, bool)]
     pub keeps_head: bool,
     /// The series stays its owner's.
-    #[prost(bool, tag = "2")]
+    #[stored(2, bool)]
     pub leaves_series: bool,
 }
 
@@ -105,23 +104,6 @@ impl Volume {
     pub fn filling_lease(&self) -> Option<Epoch> {
         self.standby().and(self.lease(restores::HOST)).map(|lease| lease.epoch)
     }
-
-    /// Refuses a standby, and a demoted volume.
-    pub fn check_no_standby(&self) -> Result<(), Error> {
-        let Some(Standby { is_demoted, .. }) = self.standby() else { return Ok(()) };
-        Err(BackupError::VolumeIsStandby { volume: self.name.clone(), is_demoted: *is_demoted }
-            .into())
-    }
-
-    pub(crate) fn check_not_following(&self) -> Result<(), Error> {
-        self.following().map_or(Ok(()), |_| self.check_no_standby())
-    }
-}
-
-/// The open job that updates or promotes the volume. It has at most one.
-pub fn job_of(state: &ClusterState, volume: VolumeId) -> Option<&Job> {
-    let is_its = |job: &&Job| matches!(job.what(), Work::Follow(_) | Work::Promote(_));
-    state.backups.open().filter(is_its).find(|job| job.volume == Some(volume.0.into()))
 }
 
 /// The standbys that are behind, by the state alone.
@@ -129,7 +111,7 @@ pub fn behind(state: &ClusterState, now_ms: u64) -> Vec<(&Volume, Behind<'_>)> {
     let all = state.volumes().filter(|volume| volume.is_live());
     let all = all.filter_map(|volume| Some((volume, volume.following()?)));
     all.filter_map(|(volume, standby)| {
-        let of_job = job_of(state, volume.id).map(|job| &job.problem);
+        let of_job = state.backups.standby_job(volume.id).map(|job| &job.problem);
         let problem =
             of_job.into_iter().chain([&standby.problem]).find(|problem| !problem.is_empty());
         let since_ms = standby.whole.map_or(volume.created_at_ms, |whole| whole.time_ms);
@@ -158,8 +140,8 @@ pub fn takeovers(state: &ClusterState) -> impl Iterator<Item = (&Volume, &Series
 }
 
 pub(super) fn apply(state: &mut ClusterState, command: StandbyCommand) -> Result<bool, Error> {
-    let volume = state.usable(command.volume.volume())?;
-    let step = command.step.clone().expect("decoding has checked it");
+    let volume = state.usable(command.volume)?;
+    let step = command.step.clone();
     if volume.lease_revision != command.lease_revision && !matches!(step, Step::Cut(_)) {
         return Err(BackupError::StandbyMovedOn(volume.name.clone()).into());
     }
@@ -168,7 +150,7 @@ pub(super) fn apply(state: &mut ClusterState, command: StandbyCommand) -> Result
         Step::Follow(followed) => switching::follow(state, &command, followed),
         Step::Update(work) => following::update(state, &command, work),
         Step::Cut(epoch) => following::cut(state, &command, epoch),
-        Step::Promote(_) => switching::ask_to_promote(state, &command),
+        Step::Promote => switching::ask_to_promote(state, &command),
         Step::Force(forced) => switching::force(state, &command, forced),
         Step::Note(problem) => {
             let (standby, problem) = (standby_mut(state, volume.id), shortened(&problem));
@@ -184,16 +166,10 @@ fn standby_mut(state: &mut ClusterState, volume: VolumeId) -> Option<&mut Standb
 }
 
 /// Gives a standby the lease that keeps hosts out, in place of a job's.
-pub(crate) fn guard(state: &mut ClusterState, id: VolumeId, acquired_at_ms: u64) {
-    let epoch = Epoch::new(state.revision + 1).expect("one was added");
-    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+pub(crate) fn guard(state: &mut ClusterState, id: VolumeId, at_ms: u64) {
+    let volume = &state.volumes[&id];
     if volume.standby().is_some() && volume.phase == VolumePhase::Ready {
-        let (host, mode, reason) = (HOST.to_owned(), LeaseMode::SingleNodeWriter, String::new());
-        let owner = LeaseOwner::Nobody.at(state.level);
-        volume.leases =
-            vec![Lease { host, mode, read_only: true, epoch, acquired_at_ms, reason, owner }];
-        volume.last_epoch = Some(epoch);
-        volume.lease_revision += 1;
+        restores::lease_to(state, id, HOST, true, at_ms);
     }
 }
 
@@ -203,7 +179,7 @@ fn cut_named(
     command: &StandbyCommand,
     (word, number): (&str, u64),
 ) -> Result<SnapshotId, Error> {
-    let (id, random) = (command.volume.volume(), command.random.snapshot());
+    let (id, random) = (command.volume, command.random.snapshot());
     // The pools' fill does not matter: a standby must be able to follow, and to fail back.
     let draft = state.draft_snapshot_of_any(id, random, command.at_ms)?;
     let names = (number..).map(|number| {
@@ -222,29 +198,12 @@ fn discard(state: &mut ClusterState, snapshot: SnapshotId) {
     let _kept = state.delete_snapshot(snapshot, true);
 }
 
-/// Refuses to delete the snapshot that a standby would be promoted to, now or next.
-pub(crate) fn check_unneeded(
-    state: &ClusterState,
-    volume: &Volume,
-    snapshot: &Snapshot,
-) -> Result<(), Error> {
-    let Some(standby) = volume.following().filter(|_| snapshot.phase != SnapshotPhase::Lost) else {
-        return Ok(());
-    };
-    let next = job_of(state, volume.id).and_then(|job| job.follow()?.result);
-    if [standby.whole.map(|whole| whole.snapshot), next].contains(&Some(snapshot.id.0.into())) {
-        let (name, volume) = (snapshot.name.clone(), volume.name.clone());
-        return Err(BackupError::SnapshotOfStandby { name, volume }.into());
-    }
-    Ok(())
-}
-
 /// Ends a standby's job and its lease, so that it can be deleted as any volume. In the trash it
 /// stays a standby.
 pub(crate) fn before_deletion(state: &mut ClusterState, id: VolumeId) {
     if state.volume(id).is_some_and(|volume| volume.is_live() && volume.standby().is_some()) {
         cancel_job(state, id, "its volume was deleted");
-        restores::release(state.volumes.get_mut(&id).expect("it was found"));
+        restores::release(&mut state.volumes[&id]);
     }
 }
 
@@ -259,13 +218,13 @@ pub(crate) fn before_destruction(state: &mut ClusterState, id: VolumeId) {
     let whole =
         backups.standby.take().and_then(|standby| standby.whole).filter(|whole| !whole.is_kept);
     if let Some(snapshot) = whole.map(|whole| whole.snapshot).or(backups.promoted_to.take()) {
-        state.volumes.get_mut(&id).expect("it was found").rewrites.abandon();
-        discard(state, snapshot.snapshot());
+        state.volumes[&id].rewrites.abandon();
+        discard(state, snapshot);
     }
 }
 
 fn cancel_job(state: &mut ClusterState, volume: VolumeId, problem: &str) {
-    if let Some(job) = job_of(state, volume).map(|job| job.number) {
+    if let Some(job) = state.backups.standby_job(volume).map(|job| job.number) {
         jobs::cancel(state, job, problem);
     }
 }

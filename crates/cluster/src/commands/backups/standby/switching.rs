@@ -5,15 +5,14 @@
 
 use ballast_block::VolumeId;
 
-use super::{
-    Followed, Forced, StandbyCommand, cancel_job, cut_named, discard, guard, job_of, standby_mut,
-};
-use crate::commands::backups::{Ask, BackupError, Finish, jobs, orphans, restores, schedules};
+use super::{Followed, Forced, StandbyCommand, cancel_job, cut_named, discard, guard, standby_mut};
+use crate::commands::backups::jobs::{Ask, Finish};
+use crate::commands::backups::{jobs, orphans, restores};
 use crate::commands::snapshots::rewrites;
 use crate::error::Error;
 use crate::model::{
-    BackupId, BackupWork, ClusterState, Found, Job, Outcome, PromoteWork, Series, Standby, Volume,
-    Whole, Work,
+    BackupError, BackupId, BackupWork, ClusterState, Found, Id, Job, Outcome, Series, Standby,
+    Volume, Whole, Work,
 };
 
 fn check_unleased(volume: &Volume) -> Result<(), Error> {
@@ -33,8 +32,8 @@ fn backups_of(
     (volume, repository): (VolumeId, &str),
     such: impl Fn(&BackupWork) -> bool,
 ) -> Vec<u64> {
-    let is_its = |job: &&Job| job.volume == Some(volume.0.into()) && job.repository == repository;
-    let is_such = |job: &&Job| matches!(job.what(), Work::Backup(work) if such(work));
+    let is_its = |job: &&Job| job.volume == Some(volume) && job.repository == repository;
+    let is_such = |job: &&Job| matches!(&job.work, Work::Backup(work) if such(work));
     state.backups.open().filter(is_its).filter(is_such).map(|job| job.number).collect()
 }
 
@@ -43,7 +42,7 @@ pub(super) fn demote(
     command: &StandbyCommand,
     repository: String,
 ) -> Result<bool, Error> {
-    let id = command.volume.volume();
+    let id = command.volume;
     let volume = &state.volumes[&id];
     check_unleased(volume)?;
     if volume
@@ -52,14 +51,9 @@ pub(super) fn demote(
     {
         volume.check_no_standby()?;
     }
-    let job = Job {
-        id: command.random,
-        repository: repository.clone(),
-        volume: Some(command.volume),
-        work: Some(Work::Backup(BackupWork { is_final: true, ..BackupWork::default() })),
-        asked_ms: command.at_ms,
-        ..Job::default()
-    };
+    let work = Work::Backup(BackupWork { is_final: true, ..BackupWork::default() });
+    let job = Job::new(command.random, repository.clone(), work, command.at_ms);
+    let job = Job { volume: Some(id), ..job };
     if !jobs::ask(state, Ask { job, absent: command.absent.clone(), begins_anew: false })? {
         return Ok(false);
     }
@@ -79,7 +73,7 @@ pub(super) fn follow(
     command: &StandbyCommand,
     Followed { repository, series, max_age_seconds, is_half_written }: Followed,
 ) -> Result<bool, Error> {
-    let id = command.volume.volume();
+    let id = command.volume;
     let volume = &state.volumes[&id];
     state.backups.repository(&repository)?;
     check_unleased(volume)?;
@@ -105,7 +99,7 @@ pub(super) fn follow(
             (standby.whole.map(|whole| Whole { is_kept: true, ..whole }), begun)
         }
         None => {
-            let snapshot = cut_named(state, command, ("before-follow", 1))?.0.into();
+            let snapshot = cut_named(state, command, ("before-follow", 1))?;
             (Some(Whole { snapshot, time_ms: command.at_ms, is_kept: true }), Vec::new())
         }
     };
@@ -115,7 +109,7 @@ pub(super) fn follow(
     }
     orphans::keep(state, id, |other| other.repository == repository && other.id != series);
     state.backups.orphans.remove(&(repository.clone(), series));
-    let backups = state.volumes.get_mut(&id).expect("it was found").backups.get_or_insert_default();
+    let backups = state.volumes[&id].backups.get_or_insert_default();
     let given_up = backups.standby.take().map(|standby| standby.repository);
     backups.series.retain(|series| {
         series.repository != repository && Some(&series.repository) != given_up.as_ref()
@@ -145,8 +139,9 @@ pub(super) fn ask_to_promote(
     state: &mut ClusterState,
     command: &StandbyCommand,
 ) -> Result<bool, Error> {
-    let volume = &state.volumes[&command.volume.volume()];
-    let Some(series) = volume.standby_series().filter(|_| job_of(state, volume.id).is_none())
+    let volume = &state.volumes[&command.volume];
+    let Some(series) =
+        volume.standby_series().filter(|_| state.backups.standby_job(volume.id).is_none())
     else {
         return Ok(false);
     };
@@ -154,28 +149,26 @@ pub(super) fn ask_to_promote(
     if volume.standby().is_some_and(|standby| standby.is_in_doubt) {
         return Err(BackupError::StandbyInDoubt(volume.name.clone()).into());
     }
-    let (id, repository) = (command.random, series.repository.clone());
-    let work = Some(Work::Promote(PromoteWork {}));
-    let job = Job { id, repository, work, asked_ms: command.at_ms, ..Job::default() };
+    let job = Job::new(command.random, series.repository.clone(), Work::Promote, command.at_ms);
     jobs::add(state, jobs::of_volume(job, volume));
     Ok(true)
 }
 
 /// A recovery may have lost the snapshot since the job was asked for.
 pub(crate) fn judge(state: &ClusterState, job: &Job, finish: &mut Finish) {
-    if matches!(job.what(), Work::Promote(_))
-        && finish.end.outcome() == Outcome::Done
-        && let Err(error) = check_whole(&state.volumes[&job.volume.unwrap_or_default().volume()])
+    if matches!(job.work, Work::Promote)
+        && finish.end.outcome == Outcome::Done
+        && let Err(error) = check_whole(&state.volumes[&job.volume.unwrap_or_default()])
     {
-        finish.end.set_outcome(Outcome::Failed);
+        finish.end.outcome = Outcome::Failed;
         finish.problem = error.to_string();
     }
 }
 
 pub(crate) fn end(state: &mut ClusterState, job: &Job) {
     let end = job.end.expect("it has ended");
-    if end.outcome() == Outcome::Done {
-        let id = job.volume.expect("it has one").volume();
+    if end.outcome == Outcome::Done {
+        let id = job.volume.expect("it has one");
         promote(state, id, end.at_ms.unwrap_or(job.asked_ms), None);
     }
 }
@@ -185,7 +178,7 @@ pub(super) fn force(
     command: &StandbyCommand,
     forced: Forced,
 ) -> Result<bool, Error> {
-    let id = command.volume.volume();
+    let id = command.volume;
     let volume = &state.volumes[&id];
     if volume.standby().is_none() {
         return Ok(false);
@@ -202,7 +195,7 @@ pub(super) fn force(
 fn promote(state: &mut ClusterState, id: VolumeId, at_ms: u64, forced: Option<Forced>) {
     let Forced { keeps_head, leaves_series } = forced.unwrap_or_default();
     let revision = state.revision;
-    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    let volume = &mut state.volumes[&id];
     let back_to = volume.whole_snapshot().filter(|_| !keeps_head).cloned();
     restores::release(volume);
     let backups = volume.backups.as_mut().expect("it is a standby");
@@ -214,7 +207,7 @@ fn promote(state: &mut ClusterState, id: VolumeId, at_ms: u64, forced: Option<Fo
     for series in backups.series.iter_mut().filter(|series| series.repository == repository) {
         if is_left(series) {
             // Without a record it would go back to the series of its own id, which may be this one.
-            let id = schedules::derive(id.0.into(), &format!("series {revision} {at_ms}"));
+            let id = Id::from(id.0).derive(&format!("series {revision} {at_ms}"));
             let repository = repository.clone();
             *series = Series { repository, id, visited_ms: at_ms, ..Series::default() };
             continue;
@@ -234,7 +227,7 @@ fn promote(state: &mut ClusterState, id: VolumeId, at_ms: u64, forced: Option<Fo
 /// Once a promoted volume is whole again: deletes the standby's snapshot, and has the series taken
 /// over by a backup. Call it whenever a rollback has ended.
 pub(crate) fn after_rollback(state: &mut ClusterState, id: VolumeId, asked_ms: u64) {
-    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    let volume = &mut state.volumes[&id];
     let is_usable = volume.is_live() && volume.rewrites.rolling_back().is_none();
     let Some(backups) =
         volume.backups.as_mut().filter(|backups| is_usable && backups.standby.is_none())
@@ -249,11 +242,10 @@ pub(crate) fn after_rollback(state: &mut ClusterState, id: VolumeId, asked_ms: u
         .map(|series| series.repository.clone());
     for repository in Vec::from_iter(taken) {
         if backups_of(state, (id, &repository), |_| true).is_empty() {
-            let job = schedules::derive(id.0.into(), &format!("{repository} {}", state.revision));
-            let work = Some(Work::Backup(BackupWork::default()));
-            let job = Job { id: job, repository, work, asked_ms, ..Job::default() };
+            let job = Id::from(id.0).derive(&format!("{repository} {}", state.revision));
+            let job = Job::new(job, repository, Work::Backup(BackupWork::default()), asked_ms);
             jobs::add(state, jobs::of_volume(job, &state.volumes[&id]));
         }
     }
-    snapshot.into_iter().for_each(|id| discard(state, id.snapshot()));
+    snapshot.into_iter().for_each(|id| discard(state, id));
 }
