@@ -29,14 +29,14 @@ use crate::model::{
 };
 use crate::stored::Stored;
 
-/// Length of [`Changes::problem`], in bytes: a sentence that names a few nodes.
+/// Length of `Changes::problem`, in bytes: a sentence that names a few nodes.
 const PROBLEM_BYTES_MAX: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub struct ChangeReplicas {
     #[stored(1, bytes)]
     pub volume: VolumeId,
-    /// The [`Changes::revision`] that the sender saw.
+    /// The `Changes::revision` that the sender saw.
     #[stored(2, uint64)]
     pub seen_revision: u64,
     #[stored(3..=10)]
@@ -65,7 +65,7 @@ pub enum Step {
     /// name the revision that the sender saw *before* the verification began.
     #[stored(9, bool)]
     Verified,
-    /// Cancels a change in [`Stage::Verifying`], and keeps the text as [`Changes::problem`].
+    /// Cancels a change in [`Stage::Verifying`], and keeps the text as `Changes::problem`.
     #[stored(10, string)]
     NotVerified(String),
     /// Keep the replicas as they are.

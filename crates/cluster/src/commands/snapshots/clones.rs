@@ -39,7 +39,7 @@ pub struct CloneVolume {
     pub name: String,
     #[stored(3, message)]
     pub source: Source,
-    /// For the hidden snapshot of a source volume: see [`CreateSnapshot::random`].
+    /// For the hidden snapshot of a source volume: see [`crate::CreateSnapshot::random`].
     #[stored(4, bytes)]
     pub random: SnapshotId,
     /// Size in bytes, at least the source's; `None` = the source's.
@@ -54,7 +54,7 @@ pub struct CloneVolume {
     /// See [`crate::CreateVolume::preferred`]. Only nodes that have the source count.
     #[stored(8, uint32)]
     pub preferred: Vec<NodeId>,
-    /// See [`crate::CreateVolume::absent`] and [`CreateSnapshot::absent`].
+    /// See [`crate::CreateVolume::absent`] and [`crate::CreateSnapshot::absent`].
     #[stored(9, uint32)]
     pub absent: Vec<NodeId>,
     /// The class of disks that the source must have; `None` = whichever it has.

@@ -25,7 +25,8 @@ pub struct RollbackVolume {
     /// command undoes no newer write.
     #[stored(3, uint64)]
     pub seen_rollbacks: u64,
-    /// For a snapshot of the present contents, see [`CreateSnapshot::random`]; `None` = take none.
+    /// For a snapshot of the present contents, see [`crate::CreateSnapshot::random`]; `None` = take
+    /// none.
     #[stored(4, bytes)]
     pub keep: Option<SnapshotId>,
     /// End the volume's leases, which otherwise prevent this.

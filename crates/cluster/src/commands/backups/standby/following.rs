@@ -37,13 +37,9 @@ pub(super) fn update(
     let (base, begun) = (standby.whole.filter(|_| is_known), standby.begun.clone());
     let work = FollowWork { base, begun, is_first: false, result: None, ..work };
     let series = volume.standby_series().expect("a standby has one");
-    let job = Job::new(
-        command.random,
-        series.repository.clone(),
-        Work::Follow(work.clone()),
-        command.at_ms,
-    );
-    let (id, job) = (volume.id, Job { series: series.id, ..job });
+    let (id, repository) = (volume.id, series.repository.clone());
+    let job = Job::new(command.random, repository, Work::Follow(work.clone()), command.at_ms);
+    let job = Job { series: series.id, ..job };
     // What a job has met is over only when one is done; what a look has met, now.
     standby_mut(state, id)
         .filter(|standby| standby.begun.is_empty())
