@@ -1,8 +1,8 @@
 //! Volumes' replicas: lists them, begins and cancels their changes, and verifies a volume before
 //! any is dropped. The volume's leader does the rest of a change.
 //!
-//! A replica that leaves may have the only good copy of a block. Verifying repairs such blocks, so a
-//! volume keeps all its replicas while one can't be read, unless the request says `skip_verify`.
+//! A replica that leaves may have the only good copy of a block. Verifying repairs such blocks, so
+//! a volume keeps all its replicas while one can't be read, unless the request says `skip_verify`.
 
 use std::rc::Rc;
 use std::time::Duration;

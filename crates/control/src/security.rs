@@ -177,8 +177,8 @@ impl Control {
         self.decide(Command::Security(change)).await
     }
 
-    /// Bars an identity, and closes its connections. Certificates count in seconds, so it returns only
-    /// once a new one can be told from those before.
+    /// Bars an identity, and closes its connections. Certificates count in seconds, so it returns
+    /// only once a new one can be told from those before.
     pub async fn revoke(&self, identity: &Identity) -> Result<()> {
         let revocation = Revocation { at_ms: self.env.wall_ms(), readmitted_from: None };
         let revoke = RuleChange::Revoke { identity: identity.to_string(), revocation };
@@ -188,8 +188,8 @@ impl Control {
         Ok(())
     }
 
-    /// Lets the certificates of a revoked identity count that were issued from the second `since` on,
-    /// by default those after the revocation. Returns whether it was revoked.
+    /// Lets the certificates of a revoked identity count that were issued from the second `since`
+    /// on, by default those after the revocation. Returns whether it was revoked.
     pub async fn readmit(&self, identity: &Identity, since: Option<u64>) -> Result<bool> {
         self.read_barrier().await?;
         let identity = identity.to_string();

@@ -295,9 +295,10 @@ impl Control {
         Some(self.state().find_snapshot(name_or_id)?.0.id)
     }
 
-    /// Takes a snapshot of a volume, given by name or id, and waits for at most `ready_max` until it
-    /// is ready. It has every write that was acknowledged before this call. The same name and volume
-    /// give the same snapshot, also once the volume is deleted, unless another `request` has made it.
+    /// Takes a snapshot of a volume, given by name or id, and waits for at most `ready_max` until
+    /// it is ready. It has every write that was acknowledged before this call. The same name and
+    /// volume give the same snapshot, also once the volume is deleted, unless another `request` has
+    /// made it.
     pub async fn create_snapshot(
         &self,
         request: Option<Id>,
@@ -415,9 +416,9 @@ impl Control {
         Ok(held)
     }
 
-    /// Records `new` as a clone of `source`, and waits until its contents are fixed, or until `end`.
-    /// A size of 0, or no number of replicas, means the source's. A repeated request returns the same
-    /// volume, also once the source is deleted, unless another request has made it.
+    /// Records `new` as a clone of `source`, and waits until its contents are fixed, or until
+    /// `end`. A size of 0, or no number of replicas, means the source's. A repeated request returns
+    /// the same volume, also once the source is deleted, unless another request has made it.
     pub(crate) async fn clone_volume(
         &self,
         new: CreateVolume,

@@ -101,7 +101,8 @@ impl Handler for rpc::SetKeepDeleted {
 }
 
 impl Control {
-    /// Brings a volume back under `name`, or under its old one. A repeat by its id returns it again.
+    /// Brings a volume back under `name`, or under its old one. A repeat by its id returns it
+    /// again.
     pub async fn restore_volume(&self, name_or_id: &str, name: Option<&str>) -> Result<Volume> {
         self.read_barrier().await?;
         let restore = match trash::find(&self.state(), name_or_id) {

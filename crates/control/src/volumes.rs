@@ -647,8 +647,8 @@ impl Control {
 }
 
 impl Context {
-    /// The live volume of that name or id. Unlike [`Control::look_up_volume`], this does not ask the
-    /// cluster group about a volume that is known to be deleted.
+    /// The live volume of that name or id. Unlike [`Control::look_up_volume`], this does not ask
+    /// the cluster group about a volume that is known to be deleted.
     pub(crate) async fn live_volume(&self, name_or_id: &str) -> Result<Volume> {
         let found = self.look_up_any_volume(name_or_id).await?;
         if found.is_deleted() { Err(volume_unknown(name_or_id)) } else { Ok(found) }

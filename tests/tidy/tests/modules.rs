@@ -40,7 +40,7 @@ fn first_names(text: &str) -> Vec<&str> {
 }
 
 /// What a module `depth` levels under the root uses of the root.
-fn used<'a>(code: &'a str, depth: usize) -> BTreeSet<&'a str> {
+fn used(code: &str, depth: usize) -> BTreeSet<&str> {
     let up = "super::".repeat(depth);
     let paths = words(code, "crate").chain(words(code, "super"));
     let paths = paths.filter(|&at| !code[..at].ends_with("::")).map(|at| &code[at..]);

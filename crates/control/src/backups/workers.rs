@@ -32,8 +32,7 @@ impl Handler for rpc::Work {
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
         let call = Call::from_bytes(request.body).ok_or(WorkerIsNewer)?;
-        let volume =
-            call.job().and_then(|job| cx.state().backups().job(job)?.volume);
+        let volume = call.job().and_then(|job| cx.state().backups().job(job)?.volume);
         // A read's blocks are copied on the volume's shard.
         let encoded = async move |control: &Control| Ok(answer(control, call).await?.to_bytes());
         Ok(api::WorkerMessage { body: cx.near(volume, encoded).await? })

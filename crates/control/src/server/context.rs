@@ -94,8 +94,8 @@ impl Context {
         self.origin.timeout.map_or(max, |limit| max.min(limit / 2))
     }
 
-    /// Drops `work` and fails once the caller has gone. For work that only the caller wants, and for
-    /// a wait before a destructive step, during which the caller may still think better of it.
+    /// Drops `work` and fails once the caller has gone. For work that only the caller wants, and
+    /// for a wait before a destructive step, during which the caller may still think better of it.
     pub(crate) async fn unless_caller_leaves<T>(&self, work: impl Future<Output = T>) -> Result<T> {
         tokio::select! {
             biased;
@@ -167,7 +167,8 @@ impl Context {
         }
     }
 
-    /// Takes a report on all replicas, and has `work` make the answer from it off the shard's thread.
+    /// Takes a report on all replicas, and has `work` make the answer from it off the shard's
+    /// thread.
     pub(crate) async fn study<T: Send + 'static>(
         &self,
         work: impl FnOnce(StatusReport) -> T + Send + 'static,
@@ -176,7 +177,8 @@ impl Context {
         self.compute(|| work(report)).await
     }
 
-    /// A report on all replicas, taken again for a few seconds while it shows an election to wait for.
+    /// A report on all replicas, taken again for a few seconds while it shows an election to wait
+    /// for.
     pub(crate) async fn report_after(
         &self,
         waits: impl Fn(&StatusReport) -> bool,
