@@ -8,7 +8,7 @@ use ballast_cluster::Code;
 use ballast_cluster::leases::LeaseError;
 use ballast_cluster::nodes::Duty;
 use ballast_cluster::volumes::VolumeError;
-use ballast_sim::admin::{CloneSource, clone_request, lease_request, volume_near};
+use ballast_sim::admin::{lease_request, volume_near};
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, play};
@@ -84,15 +84,17 @@ fn an_error_keeps_its_reason_on_every_node() {
     });
 }
 
-/// Makes `b` of the scene's volume, and `c` of `b`. A clone of an unwritten volume has no source.
-async fn clone_twice(scene: &Scene) {
-    let host = scene.host();
-    host.attach(N1).await;
-    host.must_write(BlockRange::new(0, 8)).await;
-    for (name, source) in [("b", volume_name(0)), ("c", "b".to_owned())] {
-        let request = clone_request(name, CloneSource::Volume(source));
-        scene.serve::<rpc::CreateVolume>(N1, request).await.unwrap();
+/// The ids of the scene's volume, of its clone, and of that one's clone. Each source is written
+/// first, because a clone does not rest on a volume that has no blocks of its own.
+async fn clone_twice(scene: &Scene) -> [String; 3] {
+    let mut ids = vec![scene.source().id.to_string()];
+    for _ in 0..2 {
+        let host = scene.host();
+        host.attach(N1).await;
+        host.must_write(BlockRange::new(0, 8)).await;
+        ids.push(scene.clone_of(&scene.snapshot().await).await.id.to_string());
     }
+    ids.try_into().unwrap()
 }
 
 #[test]
@@ -102,15 +104,12 @@ fn one_request_widens_a_clone_and_all_its_sources() {
         Sizes { replicas: 1, ..Sizes::default() }.with_snapshots(true),
         None,
         async |scene: Scene| {
-            let a = volume_name(0);
-            clone_twice(&scene).await;
-            let request = api::ChangeReplicasRequest { with_source: true, ..count("c", 3) };
+            let [a, b, c] = &clone_twice(&scene).await;
+            let request = api::ChangeReplicasRequest { with_source: true, ..count(c, 3) };
             scene.serve::<rpc::ChangeReplicas>(N2, request).await.unwrap();
             let has_three =
-                |name| scene.node(N1).control().find_volume(name).unwrap().replica_count == 3;
-            scene
-                .until("all have three replicas", || [&a, "b", "c"].into_iter().all(has_three))
-                .await;
+                |id: &String| scene.node(N1).control().find_volume(id).unwrap().replica_count == 3;
+            scene.until("all have three replicas", || [a, b, c].into_iter().all(has_three)).await;
         },
     );
 }
@@ -122,16 +121,16 @@ fn cancelling_the_change_of_a_source_ends_the_goals_of_its_clones() {
         Sizes { replicas: 1, ..Sizes::default() }.with_snapshots(true),
         None,
         async |scene: Scene| {
-            let a = volume_name(0);
-            clone_twice(&scene).await;
-            let has_goal = |name| scene.node(N1).control().find_volume(name).unwrap().has_goal();
-            let request = api::ChangeReplicasRequest { with_source: true, ..count("c", 3) };
+            let [a, b, c] = &clone_twice(&scene).await;
+            let has_goal =
+                |id: &String| scene.node(N1).control().find_volume(id).unwrap().has_goal();
+            let request = api::ChangeReplicasRequest { with_source: true, ..count(c, 3) };
             scene.serve::<rpc::ChangeReplicas>(N1, request).await.unwrap();
-            assert!(has_goal("b") && has_goal("c"));
+            assert!(has_goal(b) && has_goal(c));
             let cancel =
-                api::ChangeReplicasRequest { wish: Some(Wish::Cancel(true)), ..count(&a, 0) };
+                api::ChangeReplicasRequest { wish: Some(Wish::Cancel(true)), ..count(a, 0) };
             scene.serve::<rpc::ChangeReplicas>(N1, cancel).await.unwrap();
-            assert!(!has_goal("b") && !has_goal("c"));
+            assert!(!has_goal(b) && !has_goal(c));
         },
     );
 }
