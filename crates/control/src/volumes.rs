@@ -714,7 +714,7 @@ impl StatusReport {
             flattening: volume.rewrites.flatten.is_some(),
             progress: leader.and_then(|(_, report)| api_progress(volume, report)),
             change: self.change(volume),
-            change_cancelled: volume.part.changes.cancellation().unwrap_or_default(),
+            change_cancelled: crate::replicas::why_cancelled(volume),
             disks: volume.disks.map_or_default(|class| class.to_string()),
             encryption: self.encryption(volume),
             backups: backups(&self.state, volume),

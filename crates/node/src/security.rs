@@ -1,7 +1,7 @@
 //! Who may connect to this process, and who is connected. All its shards and listeners share it.
 //!
 //! Joins what the node's file says with the cluster's rules, which shard 0 copies here. Never
-//! decides what a caller may do once it is in: `crate::hosts` and the daemon's table of roles do.
+//! decides what a caller may do once it is in: `crate::hosts` and the handlers of the API do.
 
 use std::collections::BTreeMap;
 use std::fmt;

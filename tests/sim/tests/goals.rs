@@ -158,7 +158,10 @@ fn no_request_drops_a_replica_while_one_is_down_unless_it_skips_the_verification
             let volume = state(&scene).volume_by_name(&volume_name(0)).unwrap().clone();
             assert_eq!((volume.replica_count, volume.part.replicas.len()), (3, 3), "{way:?}");
             if let Way::Change = way {
-                let why = volume.part.changes.cancellation().unwrap();
+                let request = api::GetVolumeRequest { volume: volume_name(0), fresh: true };
+                let shown = scene.serve::<rpc::GetVolume>(N1, request).await.unwrap();
+                let why = shown.volume.unwrap().change_cancelled;
+                assert!(why.contains("give --no-verify"), "{why}");
                 assert!(why.contains("that on n3 could not be read"), "{why}");
             }
             scene.serve::<rpc::ChangeReplicas>(N1, to_one(true)).await.unwrap();

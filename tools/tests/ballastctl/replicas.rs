@@ -117,14 +117,13 @@ fn a_reduction_returns_after_its_verification_however_long_that_takes() {
 }
 
 #[test]
-fn a_failed_verification_names_its_cause_and_the_flag_that_skips_it() {
+fn a_failed_verification_names_its_cause() {
     let change_cancelled = "they differ".to_owned();
     let states = [changing(Verifying, 1), v1::Volume { change_cancelled, ..with_replicas(3) }];
     let (node, _) = Script::at_level(7, states).serve();
     assert_eq!(
         failed(&node, "volume set db --replicas 1", 1),
-        "error: volume \"db\" keeps its replicas, because they differ: start its nodes and see \
-         `ballastctl volume verify`, or give --no-verify to drop some all the same\n"
+        "error: volume \"db\" keeps its replicas, because they differ\n"
     );
 }
 

@@ -138,8 +138,7 @@ impl Set {
             let verified = watch(cx, &before.id, Until::Verified).await?.volume;
             if let Some(why) = non_empty(&verified.change_cancelled) {
                 return Err(Failure::Failed(format!(
-                    "volume {:?} keeps its replicas, because {why}: start its nodes and see \
-                     `ballastctl volume verify`, or give --no-verify to drop some all the same",
+                    "volume {:?} keeps its replicas, because {why}",
                     verified.name
                 )));
             }
