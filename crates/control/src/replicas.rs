@@ -346,18 +346,6 @@ fn replace_goal(state: &ClusterState, volume: &Volume, count: u32) -> Option<Com
     volume.goal.replicas.filter(|&goal| goal != count).map(|_| set_goal(state, volume.id, count))
 }
 
-/// Why the volume's last change was cancelled, with the remedy if its verification has failed.
-pub(crate) fn why_cancelled(volume: &Volume) -> String {
-    let changes = &volume.part.changes;
-    let why = changes.cancellation().unwrap_or_default();
-    match changes.cancelled {
-        Some(Cause::NotVerified) => format!(
-            "{why}; see `ballastctl volume verify`, or give --no-verify to drop replicas all the same"
-        ),
-        _ => why,
-    }
-}
-
 /// Why a verification has not shown that replicas may be dropped.
 #[derive(Debug, thiserror::Error)]
 enum Unverified {

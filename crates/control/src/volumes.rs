@@ -11,7 +11,7 @@ use ballast_block::show::show_size;
 use ballast_block::{DiskClass, NodeId, NodeShard, VolumeId};
 use ballast_cluster::backups::{BackupError, Series};
 use ballast_cluster::health::{Role as RaftRole, check_growth, check_new, check_replicas};
-use ballast_cluster::replicas::Stage;
+use ballast_cluster::replicas::{Cause, Stage};
 use ballast_cluster::stops::StopCommand;
 use ballast_cluster::volumes::{Claim, Goal, Modification, ModifyVolume, Profile, VolumeCommand};
 use ballast_cluster::{
@@ -714,7 +714,7 @@ impl StatusReport {
             flattening: volume.rewrites.flatten.is_some(),
             progress: leader.and_then(|(_, report)| api_progress(volume, report)),
             change: self.change(volume),
-            change_cancelled: crate::replicas::why_cancelled(volume),
+            change_cancelled: why_cancelled(volume),
             disks: volume.disks.map_or_default(|class| class.to_string()),
             encryption: self.encryption(volume),
             backups: backups(&self.state, volume),
@@ -813,6 +813,18 @@ fn standby(volume: &Volume) -> Option<api::Standby> {
             false => standby.problem.clone(),
         },
     })
+}
+
+/// Why the volume's last change was cancelled, with the remedy if its verification has failed.
+fn why_cancelled(volume: &Volume) -> String {
+    let changes = &volume.part.changes;
+    let why = changes.cancellation().unwrap_or_default();
+    match changes.cancelled {
+        Some(Cause::NotVerified) => format!(
+            "{why}; see `ballastctl volume verify`, or give --no-verify to drop replicas all the same"
+        ),
+        _ => why,
+    }
 }
 
 #[cfg(test)]
