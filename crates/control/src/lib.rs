@@ -8,7 +8,7 @@
 //! | layer | job |
 //! |---|---|
 //! | features, such as [`volumes`] | one `Handler` for each call, and `Controller`s |
-//! | [`server`] | roles, audit lines, and the way from a listener to the shards |
+//! | [`mod@server`] | roles, audit lines, and the way from a listener to the shards |
 //! | `status` | the reasons of `ballastctl status` |
 //! | `report` | the cluster's state with the nodes' reports, which the views are made from |
 //! | `control` | a shard's access to the cluster: lookups, proposals, waits |

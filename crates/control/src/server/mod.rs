@@ -1,8 +1,8 @@
-//! Serves the calls of the API: checks the caller's role, runs the call's [`Handler`] on shard 0,
+//! Serves the calls of the API: checks the caller's role, runs the call's `Handler` on shard 0,
 //! and writes the audit line.
 //!
 //! [`Server`] is shared by all threads of a process, and knows no transport. A handler is never
-//! dropped. It learns that its caller has gone only in [`Context::unless_caller_leaves`].
+//! dropped. It learns that its caller has gone only in `Context::unless_caller_leaves`.
 
 mod audit;
 mod context;

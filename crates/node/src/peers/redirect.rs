@@ -2,7 +2,7 @@
 //!
 //! Every reply to such a call begins with a code and a hint. Codes 0 to 2 mean the same in all of
 //! them; a call's own refusals follow from 3 on. A reply without such refusals leaves the fields 1
-//! and 2 to [`RedirectV1`].
+//! and 2 to `RedirectV1`.
 
 use ballast_block::{NodeId, ShardId};
 use ballast_raft_store::types::Member;
