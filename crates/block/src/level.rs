@@ -1,8 +1,10 @@
 //! The feature level: what all nodes of a cluster understand, and so what may be written and sent.
 //!
-//! This is the only list of features and their levels. Code that writes a format unknown to older
-//! versions checks the cluster's level first ([`Level::has`]); nothing else compares versions. Once
-//! a version with [`Level::NEWEST`] has been released, new features share the next level.
+//! Code that writes a format unknown to older versions checks the cluster's level first
+//! ([`Level::has`]); nothing else compares versions. A command of the cluster group states its own
+//! level, which is checked before the command is proposed, so a command needs a [`Feature`] only if
+//! other code depends on the same level. Once a version with [`Level::NEWEST`] has been released,
+//! new features share the next level.
 //!
 //! A node serves volumes only from [`Level::OLDEST`] on. Features up to that level are listed only
 //! if the cluster's state machine needs them to replay an old log.
