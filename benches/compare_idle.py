@@ -1,8 +1,8 @@
 """Compares two builds at rest and after a kill: `benches/run.sh --before FOLDER --many 2000`.
 
 Both clusters hold that many idle volumes at the same time, so their CPU is measured over the same
-seconds. Then, in random order, a new cluster of each build loses the node that leads a volume and
-serves its writer.
+seconds, and both answer the commands that read all volumes. Then, in random order, a new cluster
+of each build loses the node that leads a volume and serves its writer.
 """
 
 import argparse
@@ -28,10 +28,28 @@ import volumes
 WINDOW_SECONDS = 30
 # How long the load runs before the kill, and after it.
 LOAD_SECONDS = 2.5
+# The commands that read all volumes, and how often each is timed.
+LISTINGS = ["volume list", "volume list -o json", "status"]
+LISTING_SAMPLES = 15
 
 
 def cpu_ns(target: targets.Ours) -> int:
     return sum(map(compare.cpu_ns, target.pids().values()))
+
+
+def in_turns(count: int) -> list[int]:
+    """The indexes of the two builds, `count` times each, in random order within each pair."""
+    return [nth for _ in range(count) for nth in random.sample([0, 1], 2)]
+
+
+def listing_ms(pair: list[targets.Ours], command: str) -> list[list[float]]:
+    """How long each build's own `ballastctl` takes for the command."""
+    samples: list[list[float]] = [[], []]
+    for nth in in_turns(LISTING_SAMPLES):
+        begun = time.monotonic()
+        pair[nth].ctl(*command.split())
+        samples[nth].append((time.monotonic() - begun) * 1000)
+    return samples
 
 
 def at_rest(pair: list[targets.Ours], count: int, rounds: int) -> dict[str, list[list[float]]]:
@@ -52,10 +70,11 @@ def at_rest(pair: list[targets.Ours], count: int, rounds: int) -> dict[str, list
                 samples.append((cpu_ns(target) - began) / WINDOW_SECONDS / 1e7)
         kib = [[(volumes.resident_kib(target) - began) / count]
                for target, began in zip(pair, empty, strict=True)]
+        listings = {f"`{command}`, ms": listing_ms(pair, command) for command in LISTINGS}
     finally:
         for target in pair:
             target.stop()
-    return {"all nodes at rest, % of a core": percents, "memory per volume, KiB": kib}
+    return {"all nodes at rest, % of a core": percents, "memory per volume, KiB": kib} | listings
 
 
 def stall_ms(target: targets.Ours, verify: Path) -> float:
@@ -88,7 +107,7 @@ def main() -> None:
     pair = [targets.Ours("before", older), targets.Ours("ours", options)]
     figures = at_rest(pair, own.many, options.rounds)
     stalls: list[list[float]] = [[], []]
-    for nth in (one for _ in range(own.kills) for one in random.sample([0, 1], 2)):
+    for nth in in_turns(own.kills):
         stalls[nth].append(stall_ms(pair[nth], options.binaries / "ballast-verify"))
     print("| median (range) | before | now | ratio |\n|---|--:|--:|--:|")
     for name, (before, now) in (figures | {"stall after a kill, ms": stalls}).items():
