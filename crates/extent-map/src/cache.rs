@@ -33,17 +33,16 @@ impl PageCache {
         self.inner.borrow().bytes
     }
 
-    pub(crate) fn add(&self, bytes: usize) {
-        self.inner.borrow_mut().bytes += bytes;
+    /// Counts `bytes` of a range as cached. With `enlist`, adds the range to the ring; its map sets
+    /// the range's `ringed` flag.
+    pub(crate) fn add(&self, map: &Rc<RefCell<State>>, range: u32, bytes: usize, enlist: bool) {
+        let inner = &mut *self.inner.borrow_mut();
+        inner.bytes += bytes;
+        inner.ring.extend(enlist.then(|| (Rc::downgrade(map), range)));
     }
 
     pub(crate) fn subtract(&self, bytes: usize) {
         self.inner.borrow_mut().bytes -= bytes;
-    }
-
-    /// Adds a range to the ring. Its map sets the range's `ringed` flag.
-    pub(crate) fn enlist(&self, map: &Rc<RefCell<State>>, range: u32) {
-        self.inner.borrow_mut().ring.push_back((Rc::downgrade(map), range));
     }
 
     /// Removes the ranges of a dropped map, which held `bytes` of clean pages.

@@ -2,6 +2,7 @@
 //! idle ranges would otherwise occupy nearly empty segments for ever.
 
 use crate::ExtentMap;
+use crate::directory::Slot;
 use crate::lookup::{Loaded, Missing};
 use crate::state::State;
 use crate::types::{FreedSink, MapError, PageAddress, PageIo};
@@ -17,6 +18,17 @@ impl State {
             let slots = leaf.ranges.iter().flat_map(|range| range.slots());
             pages.extend(slots.filter(|slot| !slot.dirty).map(|slot| slot.at));
         }
+        pages
+    }
+
+    /// Releases and returns every page on disk that is part of the map, or was since the last
+    /// freeze.
+    fn take_pages(&mut self) -> Vec<PageAddress> {
+        self.forget_shelves(0..u64::MAX);
+        let pages = self.pages();
+        self.superseded.clear();
+        self.runs.clear();
+        self.directory.leaves.iter_mut().flatten().for_each(|leaf| leaf.at.clear());
         pages
     }
 
@@ -46,19 +58,14 @@ impl State {
         there: &impl Fn(PageAddress) -> bool,
         loaded: &Loaded,
     ) -> Result<usize, Vec<Missing>> {
-        let Some(entry) = self.directory.range(range) else { return Ok(0) };
-        let wanted = |slot: &&crate::directory::Slot| !slot.dirty && there(slot.at);
-        let mut missing = Vec::new();
+        if self.directory.range(range).is_none() {
+            return Ok(0);
+        }
+        let wanted = |slot: &Slot| !slot.dirty && there(slot.at);
         let mut pages = Vec::new();
-        for slot in entry.slots().iter().filter(wanted) {
-            match crate::lookup::page_of(slot, loaded) {
-                Some(page) => pages.push((slot.at, slot.page.is_some(), page.clone())),
-                None => missing.push(Missing::of(range, slot)),
-            }
-        }
-        if !missing.is_empty() {
-            return Err(missing);
-        }
+        self.visit_pages(range, loaded, wanted, |slot, page| {
+            pages.push((slot.at, slot.page.is_some(), page.clone()));
+        })?;
         let (mut uncached, mut dirtied) = (0, 0);
         let entry = self.directory.range_mut(range);
         for (at, cached, page) in pages {
@@ -123,14 +130,9 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     pub async fn rewrite(&self, there: impl Fn(PageAddress) -> bool) -> Result<(), MapError> {
         let ranges = self.state.borrow_mut().mark_for_rewrite(&there);
         for range in ranges {
-            let mut loaded = Loaded::new();
-            loop {
-                let dirtied = self.state.borrow_mut().dirty_pages(range, &there, &loaded);
-                match dirtied {
-                    Ok(uncached) => break self.cache.subtract(uncached),
-                    Err(missing) => self.fetch(missing, &mut loaded).await?,
-                }
-            }
+            let dirty =
+                |loaded: &Loaded| self.state.borrow_mut().dirty_pages(range, &there, loaded);
+            self.cache.subtract(self.with_loaded(dirty).await?);
             crate::turn().await;
         }
         Ok(())

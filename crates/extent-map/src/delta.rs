@@ -97,7 +97,8 @@ impl Delta {
         }
     }
 
-    fn push_header(&mut self, kind: ChangeKind, blocks: (u8, u8), tag: u8, sequence: u64) {
+    /// Begins a record, with space for its body. Returns its offset.
+    fn push_header(&mut self, kind: ChangeKind, blocks: (u8, u8), tag: u8, sequence: u64) -> usize {
         let mut header = [0; HEADER];
         header[0] = kind as u8;
         header[1] = blocks.0;
@@ -105,77 +106,62 @@ impl Delta {
         header[3] = tag;
         header[4..7].copy_from_slice(&put::<3>(ONLY_BRANCH.into()));
         header[7..13].copy_from_slice(&put::<6>(sequence));
+        self.reserve(HEADER + body_length(header[0], header[2]));
         self.bytes.extend_from_slice(&header);
+        self.bytes.len() - HEADER
     }
 
     pub fn push_write(&mut self, start: u8, tag: u8, sequence: u64, place: u64, crcs: &[u32]) {
         let last = start + (crcs.len() - 1) as u8;
-        let offset = self.bytes.len();
-        self.reserve(HEADER + 5 + crcs.len() * 4);
-        self.push_header(ChangeKind::Write, (start, last), tag, sequence);
+        let offset = self.push_header(ChangeKind::Write, (start, last), tag, sequence);
         self.bytes.extend_from_slice(&put::<5>(place));
         crcs.iter().for_each(|crc| self.bytes.extend_from_slice(&crc.to_le_bytes()));
-        self.pushed(offset, (start, last), sequence, false);
+        self.pushed(offset);
     }
 
     pub fn push_hole(&mut self, kind: ChangeKind, blocks: (u8, u8), tag: u8, sequence: u64) {
-        let offset = self.bytes.len();
-        self.reserve(HEADER);
-        self.push_header(kind, blocks, tag, sequence);
-        self.pushed(offset, blocks, sequence, false);
+        let offset = self.push_header(kind, blocks, tag, sequence);
+        self.pushed(offset);
     }
 
     pub fn push_move(&mut self, block: u8, tag: u8, sequence: u64, places: (u64, u64)) {
-        let offset = self.bytes.len();
-        self.reserve(HEADER + 10);
-        self.push_header(ChangeKind::Move, (block, block), tag, sequence);
+        let offset = self.push_header(ChangeKind::Move, (block, block), tag, sequence);
         self.bytes.extend_from_slice(&put::<5>(places.0));
         self.bytes.extend_from_slice(&put::<5>(places.1));
-        self.pushed(offset, (block, block), sequence, true);
+        self.pushed(offset);
     }
 
-    fn pushed(&mut self, offset: usize, blocks: (u8, u8), sequence: u64, moved: bool) {
+    /// Counts and indexes the last record, which begins at `offset`.
+    fn pushed(&mut self, offset: usize) {
         self.records += 1;
         self.unfrozen += 1;
-        self.newest = self.newest.max(sequence);
-        if let Some(mut index) = self.index.take() {
-            self.point(&mut index, offset, blocks, sequence, moved);
-            self.index = Some(index);
-        } else if self.records >= INDEX_FROM {
-            let mut index = Index::Small(Box::new([0; 256]));
-            for change in self.changes() {
-                let moved = change.kind == ChangeKind::Move;
-                let blocks = (change.start, change.last);
-                self.point(&mut index, change.offset, blocks, change.sequence, moved);
-            }
+        self.newest = self.newest.max(self.change(offset).sequence);
+        if self.records >= INDEX_FROM {
+            let unindexed = if self.index.is_some() { offset } else { 0 };
+            let mut index = self.index.take().unwrap_or_else(|| Index::Small(Box::new([0; 256])));
+            self.changes_from(unindexed).for_each(|change| self.point(&mut index, &change));
             self.index = Some(index);
         }
     }
 
-    fn point(
-        &self,
-        index: &mut Index,
-        offset: usize,
-        blocks: (u8, u8),
-        sequence: u64,
-        moved: bool,
-    ) {
-        let offset = u32::try_from(offset + 1).expect("bounded by the delta's limit");
-        for block in usize::from(blocks.0)..=usize::from(blocks.1) {
+    fn point(&self, index: &mut Index, change: &Change<'_>) {
+        let offset = u32::try_from(change.offset + 1).expect("bounded by the delta's limit");
+        for block in usize::from(change.start)..=usize::from(change.last) {
             let newer = |old: u32| {
-                let old = self.change(old as usize - 1).0;
+                let old = self.change(old as usize - 1);
                 // Keep a move in the index: it makes look-ups scan, which still finds the newest
                 // version.
-                old.kind != ChangeKind::Move && old.sequence <= sequence
+                old.kind != ChangeKind::Move && old.sequence <= change.sequence
             };
             let at = index.get(block);
-            if at == 0 || moved || newer(at) {
+            if at == 0 || change.kind == ChangeKind::Move || newer(at) {
                 index.set(block, offset);
             }
         }
     }
 
-    fn change(&self, offset: usize) -> (Change<'_>, usize) {
+    #[inline]
+    fn change(&self, offset: usize) -> Change<'_> {
         let header = &self.bytes[offset..offset + HEADER];
         let kind = match header[0] {
             1 => ChangeKind::Write,
@@ -184,7 +170,7 @@ impl Delta {
             _ => ChangeKind::Mark,
         };
         let end = offset + HEADER + body_length(header[0], header[2]);
-        let change = Change {
+        Change {
             kind,
             start: header[1],
             last: header[1] + header[2],
@@ -192,18 +178,21 @@ impl Delta {
             sequence: get::<6>(header, 7),
             offset,
             body: &self.bytes[offset + HEADER..end],
-        };
-        (change, end)
+        }
     }
 
     /// Every record, oldest first.
-    pub fn changes(&self) -> Changes<'_> {
+    pub fn changes(&self) -> impl Iterator<Item = Change<'_>> {
         self.changes_from(0)
     }
 
     /// The records from byte offset `at` on.
-    pub fn changes_from(&self, at: usize) -> Changes<'_> {
-        Changes { delta: self, at }
+    pub fn changes_from(&self, mut at: usize) -> impl Iterator<Item = Change<'_>> {
+        std::iter::from_fn(move || {
+            let change = (at < self.bytes.len()).then(|| self.change(at))?;
+            at = change.end();
+            Some(change)
+        })
     }
 
     /// Visits every record that overlaps the blocks `first..=last`, oldest first.
@@ -212,7 +201,7 @@ impl Delta {
         let mut at = 0;
         while let Some(&[kind, start, more]) = self.bytes.get(at..).and_then(<[u8]>::first_chunk) {
             if start <= last && first <= start + more {
-                each(&self.change(at).0);
+                each(&self.change(at));
             }
             at += HEADER + body_length(kind, more);
         }
@@ -224,7 +213,7 @@ impl Delta {
     pub fn newest_of(&self, block: u8) -> Result<Option<Change<'_>>, ()> {
         match self.index.as_ref().ok_or(())?.get(usize::from(block)) {
             0 => Ok(None),
-            offset => match self.change(offset as usize - 1).0 {
+            offset => match self.change(offset as usize - 1) {
                 change if change.kind == ChangeKind::Move => Err(()),
                 change => Ok(Some(change)),
             },
@@ -241,10 +230,7 @@ impl Delta {
             self.reserve(length);
             self.bytes.extend_from_slice(record);
             self.bytes[offset + 3] = tag;
-            let change = self.change(offset).0;
-            let (blocks, sequence) = ((change.start, change.last), change.sequence);
-            let moved = change.kind == ChangeKind::Move;
-            self.pushed(offset, blocks, sequence, moved);
+            self.pushed(offset);
             records = rest;
         }
         self.freeze();
@@ -262,7 +248,7 @@ impl Delta {
         let mut at = 0;
         while at < self.bytes.len() {
             self.bytes[at + 3] = tag;
-            at = self.change(at).1;
+            at = self.change(at).end();
         }
         self.frozen = 0;
         self.unfrozen = self.records;
@@ -312,25 +298,6 @@ impl Index {
                 *self = Index::Large(large);
             }
         }
-    }
-}
-
-pub(crate) struct Changes<'a> {
-    delta: &'a Delta,
-    at: usize,
-}
-
-impl<'a> Iterator for Changes<'a> {
-    type Item = Change<'a>;
-
-    #[inline]
-    fn next(&mut self) -> Option<Change<'a>> {
-        if self.at >= self.delta.bytes.len() {
-            return None;
-        }
-        let (change, end) = self.delta.change(self.at);
-        self.at = end;
-        Some(change)
     }
 }
 

@@ -9,7 +9,7 @@ use ballast_block::{BlockRange, Sequence};
 
 use crate::ExtentMap;
 use crate::history::{Window, runs_in};
-use crate::lookup::{Best, Loaded, Missing};
+use crate::lookup::{Loaded, Missing};
 use crate::state::{State, range_of};
 use crate::types::{DiffCursor, DiffPage, DiffRun, FreedSink, MapError, PageIo, PinId};
 use crate::version::{RANGE_BLOCKS, Version};
@@ -125,18 +125,9 @@ impl State {
         };
         let first = block.saturating_sub(u64::from(range) * RANGE_BLOCKS) as u8;
         let window = Window { range, first, last: u8::MAX };
-        let mut best = vec![Best::NONE; 256 - usize::from(first)];
-        self.look(at, BlockRange::new(window.block(first), best.len() as u32), loaded, &mut best)?;
-        let newer = (first..=u8::MAX)
-            .zip(best)
-            .filter(|(_, best)| best.place != 0 && best.sequence > since);
-        let versions = newer.map(|(block, Best { sequence, place, crc })| Version {
-            sequence,
-            place,
-            crc,
-            block,
-        });
-        let mut versions: Vec<Version> = versions.collect();
+        let blocks = BlockRange::new(window.block(first), 256 - u32::from(first));
+        let mut versions = self.shown(at, blocks, loaded)?;
+        versions.retain(|version| version.place != 0 && version.sequence > since);
         let mut next = window.block(u8::MAX) + 1;
         let mut data = versions.iter().enumerate().filter(|(_, version)| !version.is_tombstone());
         if let Some((nth, left_out)) = data.nth(most) {

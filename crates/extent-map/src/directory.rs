@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::delta::Delta;
+use crate::delta::{Change, Delta};
 use crate::label::{LABEL_BYTES, Label};
 use crate::limits::LEAF_PAGE_BYTES;
 use crate::page::{HEADER_BYTES, Page, PageHeader, PageKind, is_labelled};
@@ -189,6 +189,16 @@ impl Directory {
         self.leaf(range)?.deltas[split(range).1].as_deref()
     }
 
+    /// The pages of a range.
+    pub fn slots(&self, range: u32) -> &[Slot] {
+        self.range(range).map_or(&[], Range::slots)
+    }
+
+    /// The unmerged changes of a range, oldest first.
+    pub fn changes(&self, range: u32) -> impl Iterator<Item = Change<'_>> {
+        self.delta(range).into_iter().flat_map(Delta::changes)
+    }
+
     /// The ranges in `from..end` that have a page or a change.
     pub fn present(&self, from: u32, end: u32) -> impl Iterator<Item = u32> {
         let next = move |range: &u32| self.next_present(range + 1, end);
@@ -228,14 +238,7 @@ pub(crate) fn encode_leaf(
     mut address: impl FnMut(&Slot) -> PageAddress,
 ) -> Vec<Bytes> {
     let (mut pages, mut page) = (Vec::new(), PageHeader::space(0));
-    let mut header = PageHeader {
-        kind: PageKind::Leaf,
-        first: 0,
-        last: 0,
-        subject: number,
-        count: 0,
-        newest: 0,
-    };
+    let mut header = PageHeader::empty(PageKind::Leaf, number);
     for (i, range) in ranges.iter().enumerate() {
         if range.slots().is_empty() && range.merged < oldest {
             continue;
@@ -283,15 +286,11 @@ pub(crate) fn decode_leaf(
     crc: u32,
     ranges: &mut [Range],
 ) -> Result<RangeInclusive<u8>, &'static str> {
-    let header = PageHeader::open(page, crc)?;
-    if header.kind != PageKind::Leaf || header.subject != number {
-        return Err("page of something else");
-    }
+    let header = PageHeader::open_as(page, crc, PageKind::Leaf, number)?;
     let mut rest = &page[HEADER_BYTES..];
     for _ in 0..header.count {
-        let (entry, behind) = rest.split_at_checked(RANGE_ENTRY).ok_or("length")?;
+        let entry = rest.split_off(..RANGE_ENTRY).ok_or("length")?;
         let count = get32::<2>(entry, 2) as usize;
-        rest = behind;
         let slots = (0..count).map(|_| decode_slot(&mut rest, is_labelled(page)));
         ranges[usize::from(entry[0])] = Range {
             slots: Slots::from_vec(slots.collect::<Result<_, _>>()?),

@@ -12,7 +12,7 @@ use crate::delta::Delta;
 use crate::directory::{LEAF_RANGES, Range, encode_leaf, split};
 use crate::limits::{CHANGES_PAGE_BYTES, RUNS_MAX, RUNS_WASTE_BYTES};
 use crate::page::{Page, PageHeader, PageKind};
-use crate::root::{PageRef, Root, WideTrim};
+use crate::root::{PageRef, Root};
 use crate::state::{ChangesRun, State};
 use crate::types::{FreedSink, MapError, PageAddress, PageIo};
 use crate::version::get32;
@@ -53,12 +53,6 @@ impl State {
                 clean.push((number, leaf.at.clone()));
             }
         }
-        let wide = self.wide.iter();
-        let wide = wide.map(|&crate::state::Wide { sequence, start, end, .. }| WideTrim {
-            sequence,
-            start,
-            end,
-        });
         let mut unpruned = self.unpruned.labels();
         for sequence in self.holds.volatile() {
             unpruned.insert(self.holds.ends_held_by(sequence));
@@ -69,7 +63,7 @@ impl State {
             charges: self.charges.clone(),
             floor: self.floor,
             holds: self.holds.clone(),
-            wide: wide.collect(),
+            wide: self.wide.clone(),
             runs: self.runs.iter().map(|run| (run.generation, run.pages.clone())).collect(),
             leaves: clean,
         };
@@ -80,7 +74,8 @@ impl State {
     /// Drops fully merged runs. If a rewrite is due, drops all runs and queues their unmerged
     /// changes again.
     fn drop_runs(&mut self) {
-        let bytes: usize = self.runs.iter().map(|run| run.bytes).sum();
+        let pages = self.runs.iter().flat_map(|run| &run.pages);
+        let bytes: usize = pages.map(|(at, _)| at.length as usize).sum();
         let oldest = self.runs.first().map_or(self.generation, |run| run.generation);
         let rewrite = std::mem::take(&mut self.rewrite_runs)
             || self.runs.len() >= RUNS_MAX
@@ -173,12 +168,8 @@ impl ChangesPages {
 
     fn close(&mut self) {
         let header = PageHeader {
-            kind: PageKind::Changes,
-            first: 0,
-            last: 0,
-            subject: self.generation,
             count: self.count,
-            newest: 0,
+            ..PageHeader::empty(PageKind::Changes, self.generation)
         };
         let page = std::mem::replace(&mut self.page, PageHeader::space(CHANGES_PAGE_BYTES));
         self.pages.push(header.seal(page));
@@ -216,12 +207,11 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         }
         root.leaves.sort_unstable_by_key(|leaf| leaf.0);
         if !changes.is_empty() {
-            let bytes = changes.iter().map(Bytes::len).sum();
             let pages = changes.into_iter().map(|page| self.append(page));
             let pages = pages.collect::<Result<Vec<_>, _>>()?;
             let generation = root.generation;
             root.runs.push((generation, pages.clone()));
-            self.state.borrow_mut().runs.push(ChangesRun { generation, pages, bytes });
+            self.state.borrow_mut().runs.push(ChangesRun { generation, pages });
         }
         superseded.into_iter().for_each(|at| self.io.page_freed(at));
         self.state.borrow_mut().freezing = false;
@@ -271,10 +261,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         state.directory.leaf_mut(number * LEAF_RANGES as u32).at.clone_from(&pages);
         for (range, page, at) in &written {
             let (bytes, enlist) = state.installed(*range, page, *at);
-            self.cache.add(bytes);
-            if enlist {
-                self.cache.enlist(&self.state, *range);
-            }
+            self.cache.add(&self.state, *range, bytes, enlist);
         }
         Ok(pages)
     }

@@ -7,11 +7,10 @@ use crate::ExtentMap;
 use crate::delta::ChangeKind;
 use crate::directory::Slot;
 use crate::limits::STEP_VERSIONS;
-use crate::lookup::{Loaded, Missing, page_of};
+use crate::lookup::{Loaded, Missing};
 use crate::page::{Format, PageKind, chunk_records};
-use crate::place::Place;
 use crate::state::{State, range_of};
-use crate::types::{DiffData, DiffRun, FreedSink, Lacks, MapError, PageIo};
+use crate::types::{DiffData, DiffRun, FreedSink, Lacks, MapError, PageIo, Place};
 use crate::version::{RANGE_BLOCKS, TOMBSTONE, Version};
 
 /// Some blocks of one range.
@@ -44,7 +43,7 @@ impl State {
     pub(crate) fn next_window(&self, block: u64, since: u64, versions: usize) -> Option<Window> {
         let range = self.next_changed(range_of(block)..u32::MAX, since)?;
         let first = block.saturating_sub(u64::from(range) * RANGE_BLOCKS) as u8;
-        let slots = self.directory.range(range).expect("present").slots().iter();
+        let slots = self.directory.slots(range).iter();
         let chunks =
             slots.filter(|slot| slot.kind == PageKind::Chunk && may_have_newer(slot, since));
         let all =
@@ -62,21 +61,14 @@ impl State {
         loaded: &Loaded,
     ) -> Result<Vec<Version>, Vec<Missing>> {
         let Window { range, first, last } = window;
-        let (mut versions, mut missing) = (Vec::new(), Vec::new());
-        let slots = self.directory.range(range).map_or(&[][..], |entry| entry.slots());
+        let mut versions = Vec::new();
         let is_needed =
-            |slot: &&Slot| slot.first <= last && first <= slot.last && may_have_newer(slot, since);
-        for slot in slots.iter().filter(is_needed) {
-            match page_of(slot, loaded) {
-                Some(page) => page.for_each(first, last, |version| versions.push(version)),
-                None => missing.push(Missing::of(range, slot)),
-            }
-        }
-        if !missing.is_empty() {
-            return Err(missing);
-        }
+            |slot: &Slot| slot.first <= last && first <= slot.last && may_have_newer(slot, since);
+        self.visit_pages(range, loaded, is_needed, |_, page| {
+            page.for_each(first, last, |version| versions.push(version));
+        })?;
         let mut moves = Vec::new();
-        for change in self.directory.delta(range).into_iter().flat_map(|delta| delta.changes()) {
+        for change in self.directory.changes(range) {
             let blocks = (change.start..=change.last).filter(|block| window.has(*block));
             match change.kind {
                 ChangeKind::Move => moves.push(change),

@@ -44,10 +44,8 @@ mod lookup;
 mod loss;
 mod merge;
 mod page;
-mod place;
 mod places;
 mod prune;
-mod recount;
 mod root;
 mod scrub;
 mod shelf;
@@ -72,13 +70,12 @@ pub use cache::PageCache;
 pub use freeze::FrozenMap;
 pub use load::Unread;
 pub use loss::{Loss, LostBlocks};
-pub use place::{PLACE_BITS, Place};
 pub use scrub::PagesSeen;
 pub use shelf::{Shelf, ShelvedPage};
 pub use snapshots::snapshots_in;
 pub use types::{
     BlockVersion, DiffCursor, DiffData, DiffPage, DiffRun, FreedSink, Lacks, MapError, Move,
-    PageAddress, PageIo, PageIoError, PageSubject, PinId, Run, RunContent,
+    PLACE_BITS, PageAddress, PageIo, PageIoError, PageSubject, PinId, Place, Run, RunContent,
 };
 pub use version::{ONLY_BRANCH, RANGE_BLOCKS};
 
@@ -181,10 +178,17 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         &self,
         look: impl Fn(&State, &Loaded) -> Result<T, Vec<Missing>>,
     ) -> Result<T, MapError> {
+        self.with_loaded(|loaded| look(&self.state.borrow(), loaded)).await
+    }
+
+    /// Like [`Self::with_pages`], for an `attempt` that borrows the state itself.
+    async fn with_loaded<T>(
+        &self,
+        attempt: impl Fn(&Loaded) -> Result<T, Vec<Missing>>,
+    ) -> Result<T, MapError> {
         let mut loaded = Loaded::new();
         loop {
-            let looked = look(&self.state.borrow(), &loaded);
-            match looked {
+            match attempt(&loaded) {
                 Ok(found) => return Ok(found),
                 Err(missing) => self.fetch(missing, &mut loaded).await?,
             }
@@ -234,22 +238,17 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     }
 
     async fn merge_range(&self, range: u32, prune: Prune) -> Result<(), MapError> {
-        let mut loaded = Loaded::new();
-        loop {
+        let merge = |loaded: &Loaded| {
             let format = if self.io.stores_ends() { Format::WithEnds } else { Format::Plain };
-            let merged = self.state.borrow_mut().merge_range(range, prune, format, &loaded);
-            match merged {
-                Ok(merged) => {
-                    self.cache.subtract(merged.uncached);
-                    for (place, count) in merged.freed {
-                        self.free(Place(place), count);
-                    }
-                    turn().await;
-                    return Ok(());
-                }
-                Err(missing) => self.fetch(missing, &mut loaded).await?,
-            }
+            self.state.borrow_mut().merge_range(range, prune, format, loaded)
+        };
+        let merged = self.with_loaded(merge).await?;
+        self.cache.subtract(merged.uncached);
+        for (place, count) in merged.freed {
+            self.free(Place(place), count);
         }
+        turn().await;
+        Ok(())
     }
 
     /// Reads pages into the cache, and into `loaded` so that they stay for this operation.
@@ -266,10 +265,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
                 Ok(page) => {
                     let page = Rc::new(page);
                     let (bytes, enlist) = state.cached(one.range, at, &page);
-                    self.cache.add(bytes);
-                    if enlist {
-                        self.cache.enlist(&self.state, one.range);
-                    }
+                    self.cache.add(&self.state, one.range, bytes, enlist);
                     loaded.push((at, page));
                 }
             }
@@ -278,27 +274,31 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         Ok(())
     }
 
-    /// Reads and checks a page. Retries once, in case the fault was in the transfer and not on
-    /// disk.
     async fn open_page(&self, one: &Missing) -> Result<Page, MapError> {
-        match self.open_page_once(one).await {
-            Err(_) => self.open_page_once(one).await,
-            whole => whole,
-        }
-    }
-
-    async fn open_page_once(&self, one: &Missing) -> Result<Page, MapError> {
         let what = PageSubject::Blocks(u64::from(one.range) * RANGE_BLOCKS);
-        let at = one.at;
-        let read = self.io.read_page(at).await;
-        let bytes = read.map_err(|source| MapError::ReadPage { what, at, source })?;
         // Copy to an exact-size allocation: the read buffer spans whole blocks.
-        let bytes = Bytes::copy_from_slice(&bytes);
-        Page::open(bytes, one.kind, one.range, one.crc).map_err(|problem| MapError::DamagedPage {
-            what,
-            at,
-            problem,
-        })
+        let open =
+            |bytes: Bytes| Page::open(Bytes::copy_from_slice(&bytes), one.kind, one.range, one.crc);
+        read_checked(&*self.io, what, one.at, open).await
+    }
+}
+
+/// Reads a page and has `check` open it. Retries once, in case the fault was in the transfer and
+/// not on disk.
+async fn read_checked<T>(
+    io: &impl PageIo,
+    what: PageSubject,
+    at: PageAddress,
+    check: impl Fn(Bytes) -> Result<T, &'static str>,
+) -> Result<T, MapError> {
+    let once = async || {
+        let bytes = io.read_page(at).await;
+        let bytes = bytes.map_err(|source| MapError::ReadPage { what, at, source })?;
+        check(bytes).map_err(|problem| MapError::DamagedPage { what, at, problem })
+    };
+    match once().await {
+        Err(_) => once().await,
+        whole => whole,
     }
 }
 

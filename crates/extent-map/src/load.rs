@@ -16,7 +16,7 @@ use crate::root::{PageRef, Root};
 use crate::state::{ChangesRun, State};
 use crate::types::{FreedSink, MapError, PageAddress, PageIo, PageSubject};
 use crate::version::{RANGE_BLOCKS, get32};
-use crate::{ExtentMap, PageCache};
+use crate::{ExtentMap, PageCache, read_checked};
 
 const LEAF: u32 = LEAF_RANGES as u32;
 
@@ -162,50 +162,35 @@ async fn load_changes(
                 lost = Some(generation);
             }
         }
-        let bytes = pages.iter().map(|(at, _)| at.length as usize).sum();
-        state.runs.push(ChangesRun { generation, pages, bytes });
+        state.runs.push(ChangesRun { generation, pages });
     }
     lost
 }
 
-/// Reads and checks a page. Retries once, in case the fault was in the transfer and not on disk.
+/// Reads a page, and checks its header.
 async fn read(
     io: &impl PageIo,
     what: PageSubject,
     at: PageAddress,
     crc: u32,
 ) -> Result<Bytes, MapError> {
-    let once = async || {
-        let bytes = io.read_page(at).await;
-        let bytes = bytes.map_err(|source| MapError::ReadPage { what, at, source })?;
-        let header = PageHeader::open(&bytes, crc);
-        header.map_err(|problem| MapError::DamagedPage { what, at, problem })?;
-        Ok(bytes)
-    };
-    match once().await {
-        Err(_) => once().await,
-        whole => whole,
-    }
+    read_checked(io, what, at, |bytes| PageHeader::open(&bytes, crc).map(|_| bytes)).await
 }
 
 /// Loads a page of changes, skipping ranges that have already merged them.
 fn restore(state: &mut State, generation: u32, page: &[u8], crc: u32) -> Result<(), &'static str> {
-    let header = PageHeader::open(page, crc)?;
-    if header.kind != PageKind::Changes || header.subject != generation {
-        return Err("page of something else");
-    }
+    let header = PageHeader::open_as(page, crc, PageKind::Changes, generation)?;
     let mut rest = &page[HEADER_BYTES..];
     for _ in 0..header.count {
-        let (entry, behind) = rest.split_at_checked(8).ok_or("length")?;
+        let entry = rest.split_off(..8).ok_or("length")?;
         let (range, length) = (get32::<4>(entry, 0), get32::<4>(entry, 4) as usize);
-        let (records, behind) = behind.split_at_checked(length).ok_or("length")?;
+        let records = rest.split_off(..length).ok_or("length")?;
         if u64::from(range) >= 1 << 26 {
             return Err("range number");
         }
         if state.directory.range(range).is_none_or(|entry| entry.merged < generation) {
             state.restore(range, records, generation as u8)?;
         }
-        rest = behind;
     }
     if rest.is_empty() { Ok(()) } else { Err("length") }
 }

@@ -8,10 +8,9 @@ use ballast_block::{BlockRange, Sequence};
 use crate::delta::{Change, ChangeKind};
 use crate::directory::Slot;
 use crate::page::{Page, PageKind};
-use crate::place::Place;
 use crate::shelf::ShelvedPage;
 use crate::state::{State, range_of};
-use crate::types::{BlockVersion, PageAddress, Run, RunContent};
+use crate::types::{BlockVersion, PageAddress, Place, Run, RunContent};
 use crate::version::{RANGE_BLOCKS, TOMBSTONE, Version};
 
 /// Look-ups of up to this many blocks allocate only their result.
@@ -53,28 +52,25 @@ pub(crate) fn page_of<'a>(slot: &'a Slot, loaded: &'a Loaded) -> Option<&'a Rc<P
 /// The sequence at which a look-up finds the newest versions.
 pub(crate) const HEAD: u64 = u64::MAX;
 
-/// The newest visible version of one block found so far.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Best {
-    pub sequence: u64,
-    /// 0 = none; may be a tombstone.
-    pub place: u64,
-    pub crc: u32,
-}
-
-impl Best {
-    pub const NONE: Best = Best { sequence: 0, place: 0, crc: 0 };
-
-    #[inline]
-    fn offer(&mut self, version: &Version) {
-        if version.sequence >= self.sequence {
-            let Version { sequence, place, crc, .. } = *version;
-            *self = Best { sequence, place, crc };
-        }
-    }
-}
-
 impl State {
+    /// Visits the `wanted` pages of a range. Returns those that are not in memory, if any.
+    pub fn visit_pages(
+        &self,
+        range: u32,
+        loaded: &Loaded,
+        wanted: impl Fn(&Slot) -> bool,
+        mut visit: impl FnMut(&Slot, &Rc<Page>),
+    ) -> Result<(), Vec<Missing>> {
+        let mut missing = Vec::new();
+        for slot in self.directory.slots(range).iter().filter(|slot| wanted(slot)) {
+            match page_of(slot, loaded) {
+                Some(page) => visit(slot, page),
+                None => missing.push(Missing::of(range, slot)),
+            }
+        }
+        missing.is_empty().ok_or(missing)
+    }
+
     /// What `range` holds, now or at a pinned sequence, as runs.
     pub fn runs(
         &self,
@@ -85,25 +81,33 @@ impl State {
     ) -> Result<Vec<Run>, Vec<Missing>> {
         let at = at.map_or(HEAD, |at| at.0);
         let count = range.count as usize;
-        let (mut small, mut large);
-        let best = if count <= SMALL_LOOKUP {
-            small = [Best::NONE; SMALL_LOOKUP];
-            &mut small[..count]
-        } else {
-            large = vec![Best::NONE; count];
-            &mut large[..]
-        };
+        if count > SMALL_LOOKUP {
+            return Ok(runs_of(range.start, &self.shown(at, range, loaded)?, base_blocks));
+        }
+        let best = &mut [Version::NONE; SMALL_LOOKUP][..count];
         self.look(at, range, loaded, best)?;
         Ok(runs_of(range.start, best, base_blocks))
     }
 
-    /// What `range` holds at sequence `at`: one [`Best`] per block.
-    pub fn look(
+    /// The version that each block of `range` shows at sequence `at`.
+    pub fn shown(
         &self,
         at: u64,
         range: BlockRange,
         loaded: &Loaded,
-        best: &mut [Best],
+    ) -> Result<Vec<Version>, Vec<Missing>> {
+        let mut best = vec![Version::NONE; range.count as usize];
+        self.look(at, range, loaded, &mut best)?;
+        Ok(best)
+    }
+
+    /// Like [`Self::shown`], into `best`.
+    fn look(
+        &self,
+        at: u64,
+        range: BlockRange,
+        loaded: &Loaded,
+        best: &mut [Version],
     ) -> Result<(), Vec<Missing>> {
         let (mut missing, mut block) = (Vec::new(), range.start);
         let mut rest = best;
@@ -123,7 +127,7 @@ impl State {
         range: u32,
         first: u8,
         loaded: &Loaded,
-        best: &mut [Best],
+        best: &mut [Version],
         missing: &mut Vec<Missing>,
     ) {
         if let Some(entry) = self.directory.range(range)
@@ -138,7 +142,7 @@ impl State {
     }
 
     /// Overlays `best` with the unmerged changes of `range`.
-    pub fn look_changes(&self, at: u64, range: u32, first: u8, best: &mut [Best]) {
+    fn look_changes(&self, at: u64, range: u32, first: u8, best: &mut [Version]) {
         if let Some(delta) = self.directory.delta(range) {
             let indexed = at == HEAD && {
                 let mut blocks = (first..=u8::MAX).zip(best.iter_mut());
@@ -171,7 +175,7 @@ impl State {
         slots: &[Slot],
         first: u8,
         loaded: &Loaded,
-        best: &mut [Best],
+        best: &mut [Version],
         missing: &mut Vec<Missing>,
     ) {
         let last = first + (best.len() - 1) as u8;
@@ -211,7 +215,7 @@ impl State {
     }
 
     /// Applies a record that overlaps `best`, which starts at block `first`.
-    fn look_change(&self, at: u64, first: u8, change: &Change<'_>, best: &mut [Best]) {
+    fn look_change(&self, at: u64, first: u8, change: &Change<'_>, best: &mut [Version]) {
         let last = first + (best.len() - 1) as u8;
         match change.kind {
             ChangeKind::Move => {
@@ -233,7 +237,7 @@ impl State {
         }
     }
 
-    fn look_hole(&self, at: u64, sequence: u64, blocks: (u8, u8), first: u8, best: &mut [Best]) {
+    fn look_hole(&self, at: u64, sequence: u64, blocks: (u8, u8), first: u8, best: &mut [Version]) {
         let last = first + (best.len() - 1) as u8;
         let (start, end) = blocks;
         if end < first || start > last || sequence > at {
@@ -248,19 +252,13 @@ impl State {
     /// Every version of `block`, with moves applied, for the cleaner's liveness check.
     pub fn versions_of(&self, block: u64, loaded: &Loaded) -> Result<Vec<Version>, Vec<Missing>> {
         let (range, within) = (range_of(block), (block % RANGE_BLOCKS) as u8);
-        let (mut versions, mut missing) = (Vec::new(), Vec::new());
-        let slots = self.directory.range(range).map_or(&[][..], |entry| entry.slots());
-        for slot in slots.iter().filter(|slot| slot.first <= within && within <= slot.last) {
-            match page_of(slot, loaded) {
-                Some(page) => page.for_each(within, within, |version| versions.push(version)),
-                None => missing.push(Missing::of(range, slot)),
-            }
-        }
-        if !missing.is_empty() {
-            return Err(missing);
-        }
-        let delta = self.directory.delta(range).into_iter().flat_map(|delta| delta.changes());
-        for change in delta.filter(|change| change.start <= within && within <= change.last) {
+        let mut versions = Vec::new();
+        let is_needed = |slot: &Slot| slot.first <= within && within <= slot.last;
+        self.visit_pages(range, loaded, is_needed, |_, page| {
+            page.for_each(within, within, |version| versions.push(version));
+        })?;
+        let changes = self.directory.changes(range);
+        for change in changes.filter(|change| change.start <= within && within <= change.last) {
             match change.kind {
                 ChangeKind::Write => {
                     versions.retain(|old: &Version| old.sequence != change.sequence);
@@ -279,33 +277,25 @@ impl State {
     }
 }
 
-/// Builds a look-up's result from one [`Best`] per block. Below `base_blocks`, a block without a
+/// Builds a look-up's result from one version per block. Below `base_blocks`, a block without a
 /// version is inherited.
-pub(crate) fn runs_of(start: u64, best: &[Best], base_blocks: u64) -> Vec<Run> {
+fn runs_of(start: u64, best: &[Version], base_blocks: u64) -> Vec<Run> {
     let mut runs: Vec<Run> = Vec::with_capacity(1);
     for (block, best) in (start..).zip(best) {
         let hole = best.place == 0 || best.place == TOMBSTONE;
         let inherited = best.place == 0 && block < base_blocks;
         let version = BlockVersion { crc: best.crc, sequence: Sequence(best.sequence) };
-        if let Some(run) = runs.last_mut() {
-            match &mut run.what {
-                RunContent::Inherited if inherited => {
-                    run.count += 1;
-                    continue;
-                }
-                RunContent::Hole if hole && !inherited => {
-                    run.count += 1;
-                    continue;
-                }
-                RunContent::Data { first, versions }
-                    if !hole && first.0 + u64::from(run.count) == best.place =>
-                {
-                    versions.push(version);
-                    run.count += 1;
-                    continue;
-                }
-                _ => {}
+        let continues = runs.last_mut().filter(|run| match run.what {
+            RunContent::Inherited => inherited,
+            RunContent::Hole => hole && !inherited,
+            RunContent::Data { first, .. } => !hole && first.0 + u64::from(run.count) == best.place,
+        });
+        if let Some(run) = continues {
+            run.count += 1;
+            if let RunContent::Data { versions, .. } = &mut run.what {
+                versions.push(version);
             }
+            continue;
         }
         let what = match hole {
             true if inherited => RunContent::Inherited,

@@ -15,11 +15,11 @@ use crate::delta::ChangeKind;
 use crate::directory::{Slot, Slots};
 use crate::history::{Window, runs_in};
 use crate::limits::SHELVES_MAX;
-use crate::lookup::{Best, HEAD, Loaded, page_of};
+use crate::lookup::{HEAD, Loaded, page_of};
 use crate::merge::Prune;
 use crate::page::PageKind;
 use crate::shelf::{Shelf, ShelvedPage};
-use crate::state::{State, range_of};
+use crate::state::{State, Trim, range_of};
 use crate::types::{DiffRun, FreedSink, MapError, PageAddress, PageIo};
 use crate::version::{RANGE_BLOCKS, Version};
 
@@ -191,9 +191,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         let had = self.with_pages(|state, loaded| state.versions_in(window, 0, loaded)).await?;
         let Some(lost) = lost() else { return Ok(false) };
         let state = &mut *self.state.borrow_mut();
-        let delta = state.directory.delta(range);
-        let has_moved = delta
-            .is_some_and(|delta| delta.changes().any(|change| change.kind == ChangeKind::Move));
+        let has_moved =
+            state.directory.changes(range).any(|change| change.kind == ChangeKind::Move);
         let shelf = state.shelves.get(&range).filter(|shelf| shelf.pages == pages && !has_moved);
         let Some(shelf) = shelf else { return Ok(false) };
         found.retain_mut(|version| {
@@ -220,9 +219,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         range: BlockRange,
     ) -> Result<Vec<Sequence>, MapError> {
         self.with_pages(|state, loaded| {
-            let mut best = vec![Best::NONE; range.count as usize];
-            state.look(at.map_or(HEAD, |at| at.0), range, loaded, &mut best)?;
-            Ok(best.into_iter().map(|best| Sequence(best.sequence)).collect())
+            let shown = state.shown(at.map_or(HEAD, |at| at.0), range, loaded)?;
+            Ok(shown.iter().map(|version| Sequence(version.sequence)).collect())
         })
         .await
     }
@@ -231,9 +229,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// then, so that no lost page of history can have the right one.
     pub async fn proven(&self, at: Sequence, range: BlockRange) -> Result<Vec<bool>, MapError> {
         self.with_pages(|state, loaded| {
-            let mut shown = vec![Best::NONE; range.count as usize];
-            state.look(at.0, range, loaded, &mut shown)?;
-            let blocks = (range.start..).zip(shown);
+            let blocks = (range.start..).zip(state.shown(at.0, range, loaded)?);
             Ok(blocks
                 .map(|(block, version)| state.proves(at.0, block, version.sequence, loaded))
                 .collect())
@@ -252,7 +248,7 @@ impl State {
     /// `at`, which has brought in the pages that can tell.
     fn proves(&self, at: u64, block: u64, sequence: u64, loaded: &Loaded) -> bool {
         let within = (block % RANGE_BLOCKS) as u8;
-        let slots = self.directory.range(range_of(block)).map_or(&[][..], |range| range.slots());
+        let slots = self.directory.slots(range_of(block));
         let mut pages = slots.iter().filter_map(|slot| Some((slot, page_of(slot, loaded)?)));
         pages.any(|(slot, page)| {
             if slot.kind.is_head() {
@@ -327,11 +323,7 @@ impl State {
 
     /// Makes the unmerged trims of a range leave tombstones, although what they hide is lost.
     fn keep_trims(&mut self, range: u32) {
-        let changes = self.directory.delta(range).into_iter().flat_map(|delta| delta.changes());
-        let narrow = changes.filter(|change| change.kind == ChangeKind::Trim);
-        let narrow = narrow.map(|change| (change.sequence, (change.start, change.last)));
-        let wide = self.wide.iter().filter_map(|wide| Some((wide.sequence, wide.within(range)?)));
-        for (sequence, (start, last)) in narrow.chain(wide).collect::<Vec<_>>() {
+        for Trim { sequence, start, last } in self.trims(range) {
             let first = u64::from(range) * RANGE_BLOCKS + u64::from(start);
             self.trim(sequence, first, u64::from(last - start) + 1, true);
         }

@@ -27,9 +27,8 @@ use crate::label::Label;
 use crate::limits::CHUNK_RECORDS_MAX;
 use crate::lookup::{Loaded, Missing, page_of};
 use crate::page::{Format, Page, PageKind, chunk_records};
-use crate::place::Place;
-use crate::state::State;
-use crate::types::Move;
+use crate::state::{State, Trim};
+use crate::types::{Move, Place};
 use crate::version::{RANGE_BLOCKS, TOMBSTONE, Version};
 
 /// This many chunks of one size tier are merged together.
@@ -91,15 +90,6 @@ enum Gathered {
     All,
 }
 
-/// A trim, cut to one range.
-#[derive(Clone, Copy)]
-struct Trim {
-    sequence: u64,
-    /// The first and the last block, counted within the range.
-    start: u8,
-    last: u8,
-}
-
 /// A move names a version that may lie in a history page which was not gathered.
 #[derive(Debug)]
 struct NeedsHistory;
@@ -127,22 +117,21 @@ impl State {
         format: Format,
         loaded: &Loaded,
     ) -> Result<Merged, Vec<Missing>> {
-        let wide: Vec<_> = self.wide.iter().filter(|wide| wide.within(range).is_some()).collect();
-        if prune == Prune::Changed && wide.is_empty() && self.directory.delta(range).is_none() {
+        let (delta, mut trims) = (self.directory.delta(range), self.trims(range));
+        if prune == Prune::Changed && trims.is_empty() && delta.is_none() {
             return Ok(Merged::default());
         }
         let nothing = Range::default();
         let entry = self.directory.range(range).unwrap_or(&nothing);
-        let delta = self.directory.delta(range);
         // A change that is older than the pages, as a resync brings them, lands in their history.
-        let sequences = delta.into_iter().flat_map(|delta| delta.changes());
-        let sequences = sequences
-            .filter(|change| change.kind != ChangeKind::Move)
-            .map(|change| change.sequence);
-        let mut sequences = sequences.chain(wide.iter().map(|wide| wide.sequence));
-        let needs_history = prune == Prune::All
-            || entry.lacks_head()
-            || entry.has_history() && sequences.any(|sequence| sequence <= entry.newest);
+        let is_older =
+            |change: Change<'_>| change.kind != ChangeKind::Move && change.sequence <= entry.newest;
+        let has_older = || {
+            self.directory.changes(range).any(is_older)
+                || trims.iter().any(|trim| trim.sequence <= entry.newest)
+        };
+        let needs_history =
+            prune == Prune::All || entry.lacks_head() || entry.has_history() && has_older();
         let gathered = if needs_history { Gathered::All } else { Gathered::Heads };
         let mut work = Work::gather(range, entry, gathered, format, loaded)?;
         let mut before = work.ends();
@@ -151,15 +140,6 @@ impl State {
             before = work.ends();
             work.apply(range, delta).expect("all history is gathered");
         }
-        let wide = wide.iter().filter_map(|wide| {
-            let (start, last) = wide.within(range)?;
-            Some(Trim { sequence: wide.sequence, start, last })
-        });
-        let changes = delta.into_iter().flat_map(|delta| delta.changes());
-        let narrow = changes.filter(|change| change.kind == ChangeKind::Trim);
-        let narrow =
-            narrow.map(|Change { sequence, start, last, .. }| Trim { sequence, start, last });
-        let mut trims: Vec<Trim> = wide.chain(narrow).collect();
         trims.sort_unstable_by_key(|trim| trim.sequence);
         let is_shelved = self.shelves.contains_key(&range);
         let unmatched = std::mem::take(&mut work.unmatched);
@@ -198,27 +178,17 @@ impl State {
             Slots::One(slot) => vec![Some(slot)],
             Slots::Many(slots) => slots.into_iter().map(Some).collect(),
         };
-        let (mut dirtied, mut cleaned, mut uncached) = (0, 0, 0);
         let slots = slots.into_iter().map(|kept| match kept {
             Kept::Old(i, label) => Slot { label, ..old[i].take().expect("each is kept once") },
             Kept::Fresh(page, label) => {
-                dirtied += page.dirty_bytes();
+                self.dirty_bytes += page.dirty_bytes();
                 Slot::fresh(page, label)
             }
         });
         entry.slots = Slots::from_vec(slots.collect());
         entry.newest = newest;
         entry.merged = generation;
-        for slot in old.into_iter().flatten() {
-            if slot.dirty {
-                cleaned += slot.page.map_or(0, |page| page.dirty_bytes());
-            } else {
-                uncached += slot.page.map_or(0, |page| page.memory());
-                self.superseded.push(slot.at);
-            }
-        }
-        self.dirty_bytes = self.dirty_bytes + dirtied - cleaned;
-        self.clean_bytes -= uncached;
+        let uncached = old.iter().flatten().map(|slot| self.release(slot)).sum();
         self.directory.leaf_mut(range).dirty = true;
         self.note_history(range);
         Merged { freed: in_runs(freed), uncached }
@@ -546,12 +516,5 @@ fn crowded(slots: &[Slot], format: Format) -> Vec<bool> {
 /// Coalesces places into (first, count) runs.
 fn in_runs(mut places: Vec<u64>) -> Vec<(u64, u32)> {
     places.sort_unstable();
-    let mut runs: Vec<(u64, u32)> = Vec::new();
-    for place in places {
-        match runs.last_mut() {
-            Some((first, count)) if *first + u64::from(*count) == place => *count += 1,
-            _ => runs.push((place, 1)),
-        }
-    }
-    runs
+    places.chunk_by(|one, next| one + 1 == *next).map(|run| (run[0], run.len() as u32)).collect()
 }

@@ -96,6 +96,11 @@ pub(crate) struct PageHeader {
 }
 
 impl PageHeader {
+    /// The header of a page without records.
+    pub fn empty(kind: PageKind, subject: u32) -> Self {
+        Self { kind, first: 0, last: 0, subject, count: 0, newest: 0 }
+    }
+
     /// Writes the header and the checksum into the space at the start of `page`.
     pub fn seal(&self, page: Vec<u8>) -> Bytes {
         self.seal_as(page, false)
@@ -142,14 +147,31 @@ impl PageHeader {
         }
         let kind = PageKind::from_byte(page[4]).ok_or("unknown kind")?;
         check_branch(get32::<4>(page, 12), kind.branch())?;
-        Ok(Self {
+        Ok(Self::read(page, kind))
+    }
+
+    /// Like [`Self::open`], for a page that must have this kind and subject.
+    pub fn open_as(
+        page: &[u8],
+        crc: u32,
+        kind: PageKind,
+        subject: u32,
+    ) -> Result<Self, &'static str> {
+        let header = Self::open(page, crc)?;
+        ((header.kind, header.subject) == (kind, subject))
+            .then_some(header)
+            .ok_or("page of something else")
+    }
+
+    fn read(page: &[u8], kind: PageKind) -> Self {
+        Self {
             kind,
             first: page[6],
             last: page[7],
             subject: get32::<4>(page, 8),
             count: get32::<4>(page, 16),
             newest: get::<8>(page, 24),
-        })
+        }
     }
 }
 
@@ -167,14 +189,7 @@ impl Page {
     }
 
     pub fn header(&self) -> PageHeader {
-        PageHeader {
-            kind: self.kind,
-            first: self.bytes[6],
-            last: self.bytes[7],
-            subject: get32::<4>(&self.bytes, 8),
-            count: get32::<4>(&self.bytes, 16),
-            newest: get::<8>(&self.bytes, 24),
-        }
+        PageHeader::read(&self.bytes, self.kind)
     }
 
     pub fn crc(&self) -> u32 {
@@ -199,11 +214,7 @@ impl Page {
 
     /// Validates a page read from disk against its directory entry (kind, range, crc).
     pub fn open(bytes: Bytes, kind: PageKind, range: u32, crc: u32) -> Result<Self, &'static str> {
-        let header = PageHeader::open(&bytes, crc)?;
-        if (header.kind, header.subject) != (kind, range) {
-            return Err("page of something else");
-        }
-        let count = header.count as usize;
+        let count = PageHeader::open_as(&bytes, crc, kind, range)?.count as usize;
         let body = bytes.len() - HEADER_BYTES;
         match kind {
             PageKind::HeadDense if body == 256 * DENSE_ENTRY => {}
@@ -272,7 +283,7 @@ impl Page {
         for i in self.records_of(first, last) {
             let at = HEADER_BYTES + i * (RECORD + END_BYTES) + RECORD;
             let end = self.has_ends().then(|| get::<END_BYTES>(&self.bytes, at));
-            each(self.record(i), end.unwrap_or(label.lowest()));
+            each(record(&self.bytes, i), end.unwrap_or(label.lowest()));
         }
     }
 
@@ -313,7 +324,9 @@ impl Page {
                     }
                 }
             }
-            PageKind::Chunk => self.records_of(first, last).for_each(|i| each(self.record(i))),
+            PageKind::Chunk => {
+                self.records_of(first, last).for_each(|i| each(record(&self.bytes, i)))
+            }
             PageKind::Leaf | PageKind::Changes => {}
         }
     }
@@ -350,10 +363,6 @@ impl Page {
             (run.place + u64::from(within), get32::<4>(&self.bytes, at))
         };
         Version { sequence: run.sequence, place, crc, block }
-    }
-
-    fn record(&self, i: usize) -> Version {
-        record(&self.bytes, i)
     }
 }
 
@@ -454,10 +463,7 @@ fn check_runs(bytes: &[u8], count: usize) -> Result<(), &'static str> {
             mapped += blocks;
         }
     }
-    match bytes.len() == HEADER_BYTES + count * RUN_ENTRY + mapped * 4 {
-        true => Ok(()),
-        false => Err("length"),
-    }
+    (bytes.len() == HEADER_BYTES + count * RUN_ENTRY + mapped * 4).ok_or("length")
 }
 
 fn check_chunk(bytes: &[u8], count: usize) -> Result<(), &'static str> {

@@ -7,10 +7,9 @@ use std::collections::BTreeSet;
 
 use crate::ExtentMap;
 use crate::delta::ChangeKind;
-use crate::lookup::{Loaded, Missing, page_of};
-use crate::place::Place;
+use crate::lookup::{Loaded, Missing};
 use crate::state::{State, range_of};
-use crate::types::{FreedSink, MapError, PageIo};
+use crate::types::{FreedSink, MapError, PageIo, Place};
 use crate::version::{RANGE_BLOCKS, TOMBSTONE};
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
@@ -48,14 +47,12 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
 }
 
 fn places_of(state: &State, range: u32, loaded: &Loaded) -> Result<BTreeSet<u64>, Vec<Missing>> {
-    let (mut places, mut missing) = (BTreeSet::new(), Vec::new());
-    for slot in state.directory.range(range).map_or(&[][..], |entry| entry.slots()) {
-        match page_of(slot, loaded) {
-            Some(page) => page.for_each(0, u8::MAX, |version| _ = places.insert(version.place)),
-            None => missing.push(Missing::of(range, slot)),
-        }
-    }
-    for change in state.directory.delta(range).into_iter().flat_map(|delta| delta.changes()) {
+    let mut places = BTreeSet::new();
+    let all = |_: &_| true;
+    state.visit_pages(range, loaded, all, |_, page| {
+        page.for_each(0, u8::MAX, |version| _ = places.insert(version.place));
+    })?;
+    for change in state.directory.changes(range) {
         match change.kind {
             ChangeKind::Write => {
                 let blocks = change.start..=change.last;
@@ -73,5 +70,5 @@ fn places_of(state: &State, range: u32, loaded: &Loaded) -> Result<BTreeSet<u64>
         }
     }
     places.remove(&TOMBSTONE);
-    if missing.is_empty() { Ok(places) } else { Err(missing) }
+    Ok(places)
 }

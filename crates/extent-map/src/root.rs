@@ -6,6 +6,7 @@ use bytes::{Buf, BufMut};
 use crate::charges::Charges;
 use crate::holds::Holds;
 use crate::label::{LABEL_BYTES, Label, Labels};
+use crate::state::Wide;
 use crate::types::PageAddress;
 use crate::version::{ONLY_BRANCH, UNKNOWN_BRANCH, check_branch};
 
@@ -24,14 +25,6 @@ const BRANCH_ROW: [u32; 5] = [ONLY_BRANCH, 0, 0, 0, 1];
 /// Where a page lies, and its checksum.
 pub(crate) type PageRef = (PageAddress, u32);
 
-/// A trim over many ranges that is not merged yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct WideTrim {
-    pub sequence: u64,
-    pub start: u64,
-    pub end: u64,
-}
-
 #[derive(Debug)]
 pub(crate) struct Root {
     pub generation: u32,
@@ -40,7 +33,8 @@ pub(crate) struct Root {
     pub charges: Charges,
     pub floor: u64,
     pub holds: Holds,
-    pub wide: Vec<WideTrim>,
+    /// Trims over many ranges that are not merged yet. Their ids and cursors are not stored.
+    pub wide: Vec<Wide>,
     /// Unmerged changes: generation and pages, ascending.
     pub runs: Vec<(u32, Vec<PageRef>)>,
     /// Directory leaves: number and pages, ascending.
@@ -139,7 +133,7 @@ impl Root {
         for _ in 0..counts[2] {
             check_branch(input.u32()?, ONLY_BRANCH)?;
             let sequence = input.u64()?;
-            wide.push(WideTrim { sequence, start: input.u64()?, end: input.u64()? });
+            wide.push(Wide { sequence, start: input.u64()?, end: input.u64()?, id: 0, cursor: 0 });
         }
         let runs = input.pages(counts[3])?;
         let leaves = input.pages(counts[4])?;

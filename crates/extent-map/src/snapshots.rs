@@ -108,8 +108,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
             self.cache.subtract(uncached);
             problem = problem.and(Err(error));
         }
-        let pages = self.state.borrow_mut().take_pages();
-        pages.into_iter().for_each(|at| self.io.page_freed(at));
+        self.release_pages();
         problem
     }
 }

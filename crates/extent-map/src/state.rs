@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use crate::charges::Charges;
-use crate::delta::{ChangeKind, Delta};
-use crate::directory::{Directory, split};
+use crate::delta::{Change, ChangeKind, Delta};
+use crate::directory::{Directory, Slot, split};
 use crate::holds::Holds;
 use crate::label::{Label, Labels};
 use crate::page::Page;
@@ -49,12 +49,20 @@ impl Wide {
     }
 }
 
+/// A trim, cut to one range.
+#[derive(Clone, Copy)]
+pub(crate) struct Trim {
+    pub sequence: u64,
+    /// The first and the last block, counted within the range.
+    pub start: u8,
+    pub last: u8,
+}
+
 /// Changes that a checkpoint wrote unmerged.
 #[derive(Clone, Debug)]
 pub(crate) struct ChangesRun {
     pub generation: u32,
     pub pages: Vec<(PageAddress, u32)>,
-    pub bytes: usize,
 }
 
 /// The ends of versions that may be dead.
@@ -88,6 +96,7 @@ impl Unpruned {
     }
 }
 
+#[derive(Default)]
 pub(crate) struct State {
     pub directory: Directory,
     pub holds: Holds,
@@ -103,7 +112,7 @@ pub(crate) struct State {
     /// Ascending by generation; at most 256 apart, so that their low bytes tell them apart.
     pub runs: Vec<ChangesRun>,
     /// Records that are neither merged nor replaced, by the low byte of their generation.
-    pub live: Box<[u32; 256]>,
+    pub live: Box<[u32]>,
     /// Ranges with changes since the last freeze; may contain duplicates.
     pub touched: Vec<u32>,
     /// Pages of the last root that the next root no longer refers to.
@@ -136,33 +145,8 @@ fn class_of(bytes: usize) -> usize {
 
 impl State {
     pub fn new(holds: Holds) -> Self {
-        Self {
-            directory: Directory::default(),
-            holds,
-            wide: Vec::new(),
-            usage: Usage::default(),
-            delta_bytes: 0,
-            dirty_bytes: 0,
-            clean_bytes: 0,
-            generation: 0,
-            runs: Vec::new(),
-            live: Box::new([0; 256]),
-            touched: Vec::new(),
-            superseded: Vec::new(),
-            floor: 0,
-            pins: BTreeMap::new(),
-            next_id: 1,
-            history: BTreeSet::new(),
-            unpruned: Unpruned::default(),
-            charges: Charges::default(),
-            freezing: false,
-            rewrite_runs: false,
-            is_stale: false,
-            shelves: Shelves::new(),
-            classes: vec![VecDeque::new(); usize::BITS as usize + 1],
-            classed: 0,
-            deltas: 0,
-        }
+        let classes = vec![VecDeque::new(); usize::BITS as usize + 1];
+        Self { holds, live: Box::new([0; 256]), next_id: 1, classes, ..Self::default() }
     }
 
     /// The tag for new changes: the low byte of the next freeze's generation.
@@ -241,6 +225,18 @@ impl State {
             block = stop;
         }
         false
+    }
+
+    /// The unmerged trims of a range: its own, and then the wide ones.
+    pub fn trims(&self, range: u32) -> Vec<Trim> {
+        let narrow = self.directory.changes(range).filter(|change| change.kind == ChangeKind::Trim);
+        let narrow =
+            narrow.map(|Change { sequence, start, last, .. }| Trim { sequence, start, last });
+        let wide = self.wide.iter().filter_map(|wide| {
+            let (start, last) = wide.within(range)?;
+            Some(Trim { sequence: wide.sequence, start, last })
+        });
+        narrow.chain(wide).collect()
     }
 
     /// The part of `delta_bytes` that is left to pruning.
@@ -388,10 +384,8 @@ impl State {
 
     /// Lists the ranges with history: after a load.
     pub fn find_history(&mut self) {
-        let leaves = self.directory.leaves.iter().enumerate();
-        for (number, leaf) in leaves.filter_map(|(i, leaf)| Some((i, leaf.as_ref()?))) {
-            let ranges = leaf.ranges.iter().enumerate().filter(|(_, range)| range.has_history());
-            self.history.extend(ranges.map(|(within, _)| (number * 256 + within) as u32));
+        for range in Vec::from_iter(self.directory.present(0, u32::MAX)) {
+            self.note_history(range);
         }
     }
 
@@ -407,38 +401,27 @@ impl State {
         self.unpruned.note(Label::ANY);
     }
 
+    /// Accounts for a page that has left its range. Returns the bytes that left the cache.
+    pub fn release(&mut self, slot: &Slot) -> usize {
+        let page = slot.page.as_deref();
+        if slot.dirty {
+            self.dirty_bytes -= page.map_or(0, Page::dirty_bytes);
+            return 0;
+        }
+        self.superseded.push(slot.at);
+        let uncached = page.map_or(0, Page::memory);
+        self.clean_bytes -= uncached;
+        uncached
+    }
+
     /// Drops a range whose pages can't be read. Returns the bytes that left the cache.
     pub fn drop_range(&mut self, range: u32) -> usize {
         self.take_delta(range);
         self.usage.changed(range);
         let slots = std::mem::take(&mut self.directory.range_mut(range).slots);
-        let mut uncached = 0;
-        for slot in slots.as_slice() {
-            let page = slot.page.as_ref();
-            if slot.dirty {
-                self.dirty_bytes -= page.map_or(0, |page| page.dirty_bytes());
-            } else {
-                uncached += page.map_or(0, |page| page.memory());
-                self.superseded.push(slot.at);
-            }
-        }
-        self.clean_bytes -= uncached;
+        let uncached = slots.as_slice().iter().map(|slot| self.release(slot)).sum();
         self.history.remove(&range);
         uncached
-    }
-
-    /// Releases and returns every page on disk that is part of the map, or was since the last
-    /// freeze.
-    pub fn take_pages(&mut self) -> Vec<PageAddress> {
-        self.forget_shelves(0..u64::MAX);
-        let mut pages = std::mem::take(&mut self.superseded);
-        pages.extend(self.runs.drain(..).flat_map(|run| run.pages).map(|(at, _)| at));
-        for leaf in self.directory.leaves.iter_mut().flatten() {
-            pages.extend(leaf.at.drain(..).map(|(at, _)| at));
-            let slots = leaf.ranges.iter().flat_map(|range| range.slots());
-            pages.extend(slots.filter(|slot| !slot.dirty).map(|slot| slot.at));
-        }
-        pages
     }
 
     /// Caches a page that was read, if its slot still exists and is empty. Returns the bytes added,
@@ -458,7 +441,7 @@ impl State {
 
     /// Whether `range` has a clean page at `at`.
     pub fn has_page_at(&self, range: u32, at: PageAddress) -> bool {
-        let slots = self.directory.range(range).map_or(&[][..], |range| range.slots());
+        let slots = self.directory.slots(range);
         slots.iter().any(|slot| !slot.dirty && slot.at == at)
     }
 }

@@ -32,6 +32,17 @@ pub(crate) struct Version {
 }
 
 impl Version {
+    /// What a look-up has found for a block without a version.
+    pub const NONE: Self = Self { sequence: 0, place: 0, crc: 0, block: 0 };
+
+    /// Becomes `other`, unless that is older.
+    #[inline]
+    pub fn offer(&mut self, other: &Version) {
+        if other.sequence >= self.sequence {
+            *self = *other;
+        }
+    }
+
     pub fn is_tombstone(&self) -> bool {
         self.place == TOMBSTONE
     }

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::place::Place;
-use crate::{FreedSink, PageAddress, PageIo, PageIoError, turn};
+use crate::{FreedSink, PageAddress, PageIo, PageIoError, Place, turn};
 
 /// What the pool counts.
 #[derive(Clone, Default)]

@@ -10,9 +10,10 @@ use bytes::Bytes;
 use super::disk::{Accounts, Disk};
 use super::random::run;
 use crate::page::{Page, PageKind};
-use crate::place::Place;
 use crate::version::{TOMBSTONE, UNKNOWN_BRANCH, Version};
-use crate::{ExtentMap, MapError, PageCache, PageIo, PageSubject, RunContent, directory, root};
+use crate::{
+    ExtentMap, MapError, PageCache, PageIo, PageSubject, Place, RunContent, directory, root,
+};
 
 fn version(block: u8, sequence: u64, place: u64, crc: u32) -> Version {
     Version { sequence, place, crc, block }

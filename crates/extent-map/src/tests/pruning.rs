@@ -8,8 +8,7 @@ use ballast_block::{BlockRange, Sequence};
 
 use super::disk::Disk;
 use super::random::{Dice, run};
-use crate::place::Place;
-use crate::{DiffCursor, ExtentMap, PageCache};
+use crate::{DiffCursor, ExtentMap, PageCache, Place};
 
 /// A volume whose pages are never cached, so that the disk sees every page that is needed.
 struct Nightly {

@@ -8,8 +8,7 @@ use ballast_block::{BlockRange, Sequence};
 
 use super::disk::{Accounts, Disk};
 use super::model::{Data, Model, NOW};
-use crate::place::Place;
-use crate::{ExtentMap, FrozenMap, MapError, Move, PageCache, PinId, Run, RunContent, turn};
+use crate::{ExtentMap, FrozenMap, MapError, Move, PageCache, PinId, Place, Run, RunContent, turn};
 
 /// A small generator of pseudo-random numbers: the seed is the whole input.
 pub struct Dice(u64);
