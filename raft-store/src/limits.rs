@@ -1,6 +1,8 @@
 //! This crate's memory budgets, and the limits that several of its files share (guarantee
 //! **bounded**).
 
+use std::time::Duration;
+
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::ENTRY_BLOCKS_MAX;
 
@@ -82,8 +84,8 @@ pub const MAP_DIRTY_BYTES_MAX: usize = 64 << 20;
 /// reserve).
 pub const UNMERGED_ONE_IN: u64 = 64;
 
-/// How often a pool's keeper checks for work without being woken, in milliseconds.
-pub const KEEPER_PERIOD_MS: u64 = 1000;
+/// How often a pool's keeper checks for work without being woken.
+pub const KEEPER_PERIOD: Duration = Duration::from_secs(1);
 
 /// Bytes of the segments that the cleaner empties in one pass: some seconds of a disk. Until a pass
 /// ends, writers get no space back, and no checkpoint shortens the log that a restart replays.
@@ -159,4 +161,4 @@ pub const HOLE_RECORD_BYTES: usize = 256;
 
 /// Time after which a page of changed blocks ends early: a slow disk must answer within a call's
 /// time-out.
-pub const CHANGED_PAGE_TIME: std::time::Duration = std::time::Duration::from_millis(500);
+pub const CHANGED_PAGE_TIME: Duration = Duration::from_millis(500);

@@ -16,14 +16,14 @@ use ballast_extent_map::{
 use bytes::Bytes;
 use prost::Message;
 
-use crate::entry::{self, Body, WriteData};
+use crate::entry::{self, WriteData};
 use crate::format::geometry::SUPERBLOCK_OFFSETS;
 use crate::format::vote_slot::{SlotNumber, VoteSlot};
 use crate::pool::OpenPoolError;
 use crate::replica::record::DescriptorV1;
 use crate::replica::saved::{PoolV1, ReplicaV1, unpack};
 use crate::stream::{Inspected, PayloadState, RecordKind, Replayed, inspect};
-use crate::types::{EntryPayload, LogId, term_of};
+use crate::types::{LogId, term_of};
 
 /// Memory for clean map pages while a map is walked, in bytes.
 const CACHE_BYTES: usize = 16 << 20;
@@ -86,10 +86,7 @@ pub struct Survey {
 }
 
 /// Surveys a pool. With `payload`, also reads and verifies every block that a map refers to.
-pub async fn survey(env: &Env, path: &Path, payload: bool) -> Result<Survey, OpenPoolError>
-where
-    AnyFile: 'static,
-{
+pub async fn survey(env: &Env, path: &Path, payload: bool) -> Result<Survey, OpenPoolError> {
     let pool = inspect(env, path).await?;
     let file =
         env.open(path, OpenMode::ReadOnly).await.map_err(crate::stream::OpenStoreError::Io)?;
@@ -107,24 +104,25 @@ where
         let offset = geometry.place(*segment, 1).offset();
         let bytes = left.min(geometry.segment_bytes() - BLOCK_SIZE_U64);
         left -= bytes;
-        places.push(of_pool(Kind::Checkpoint, offset, bytes, true, format!("{segment}")));
+        places.push(located(Kind::Checkpoint, offset, bytes, true, format!("{segment}")));
     }
     for replica in saved.replicas {
-        surveyor.replica(replica, payload, &mut places).await?;
+        places.extend(surveyor.replica(replica, payload).await.map_err(OpenPoolError::Refused)?);
     }
     Ok(Survey { pool, places })
 }
 
-fn of_pool(kind: Kind, offset: u64, bytes: u64, whole: bool, detail: String) -> Located {
+/// A structure that has no owner yet.
+fn located(kind: Kind, offset: u64, bytes: u64, whole: bool, detail: String) -> Located {
     let (replica, group_id) = (ReplicaId(0), GroupId::CLUSTER);
     Located { kind, replica, group_id, offset, bytes, whole, detail }
 }
 
-struct Surveyor<F: File> {
-    file: F,
+struct Surveyor {
+    file: AnyFile,
 }
 
-impl<F: File + 'static> Surveyor<F> {
+impl Surveyor {
     async fn read(&self, offset: u64, bytes: usize) -> Option<AlignedBuf> {
         let buffer = AlignedBuf::zeroed(bytes.next_multiple_of(BLOCK_SIZE));
         let (result, buffer) = self.file.read_at(offset, buffer).await;
@@ -143,7 +141,7 @@ impl<F: File + 'static> Surveyor<F> {
                 Some(Err(error)) => (false, format!("copy {copy}: {error}")),
                 None => (false, format!("copy {copy} can't be read")),
             };
-            found.push(of_pool(Kind::Superblock, offset, BLOCK_SIZE_U64, whole, detail));
+            found.push(located(Kind::Superblock, offset, BLOCK_SIZE_U64, whole, detail));
         }
         found
     }
@@ -164,7 +162,7 @@ impl<F: File + 'static> Surveyor<F> {
             };
             let at = record.header.offset();
             let detail = format!("{:?} record {}", record.kind, record.op);
-            let header = of_pool(kind, at, BLOCK_SIZE_U64, true, detail.clone());
+            let header = located(kind, at, BLOCK_SIZE_U64, true, detail.clone());
             places.push(Located { replica: record.replica, ..header });
             if let (RecordKind::Entry, Some(payload)) = (record.kind, record.payload) {
                 let (offset, bytes) =
@@ -174,7 +172,7 @@ impl<F: File + 'static> Surveyor<F> {
                     Some((_, crcs)) => self.has(payload.place, &crcs).await,
                     None => record.payload_state == PayloadState::Good,
                 };
-                let found = of_pool(Kind::EntryNotCovered, offset, bytes, whole, detail);
+                let found = located(Kind::EntryNotCovered, offset, bytes, whole, detail);
                 places.push(Located { replica: record.replica, ..found });
             }
         }
@@ -184,63 +182,47 @@ impl<F: File + 'static> Surveyor<F> {
         self: &Rc<Self>,
         saved: ReplicaV1,
         payload: bool,
-        places: &mut Vec<Located>,
-    ) -> Result<(), OpenPoolError> {
-        let refused = |problem: String| OpenPoolError::Refused(problem);
+    ) -> Result<Vec<Located>, String> {
         let descriptor = saved.descriptor.as_ref().and_then(DescriptorV1::split);
-        let (descriptor, SlotNumber(slot)) =
-            descriptor.ok_or_else(|| refused("a replica has no descriptor".into()))?;
+        let (descriptor, SlotNumber(slot)) = descriptor.ok_or("a replica has no descriptor")?;
         let (replica, group_id) = (descriptor.replica, descriptor.group_id);
-        let found = |kind, offset, bytes, whole, detail| Located {
-            kind,
-            replica,
-            group_id,
-            offset,
-            bytes,
-            whole,
-            detail,
-        };
         let offset = SlotNumber(slot).offset();
         let block = self.read(offset, BLOCK_SIZE).await;
         let whole = block.is_some_and(|block| {
-            block.iter().all(|&byte| byte == 0) || VoteSlot::decode(&block).is_ok()
+            block.iter().all(|&byte| byte == 0) || VoteSlot::decode(&block).is_some()
         });
-        places.push(found(Kind::VoteSlot, offset, BLOCK_SIZE_U64, whole, format!("slot {slot}")));
-        for packed in unpack(saved.entries).map_err(|error| refused(error.to_string()))? {
+        let detail = format!("slot {slot}");
+        let mut places = vec![located(Kind::VoteSlot, offset, BLOCK_SIZE_U64, whole, detail)];
+        for packed in unpack(saved.entries).map_err(|error| error.to_string())? {
             let Some((id, crcs)) = write_of(&packed.header) else { continue };
             let whole = self.has(packed.place, &crcs).await;
             let bytes = crcs.len() as u64 * BLOCK_SIZE_U64;
             let detail = format!("entry {}.{}", term_of(&id), id.index);
             let covered = saved.applied.is_some_and(|applied| LogId::from(applied) >= id);
             let kind = if covered { Kind::EntryCovered } else { Kind::EntryNotCovered };
-            places.push(found(kind, packed.place.offset(), bytes, whole, detail));
+            places.push(located(kind, packed.place.offset(), bytes, whole, detail));
         }
         if group_id != GroupId::CLUSTER {
             // A page begins with its checksum.
-            let pages =
-                ballast_extent_map::pages_of(&saved.map).map_err(|e| refused(e.to_owned()))?;
-            for (at, crc) in pages {
+            for (at, crc) in ballast_extent_map::pages_of(&saved.map)? {
                 let bytes = self.read(at.offset, at.length as usize).await;
                 let whole = bytes.is_some_and(|bytes| crc32(&bytes[4..at.length as usize]) == crc);
                 let detail = "directory or changes".to_owned();
-                places.push(found(Kind::MapPage, at.offset, at.length.into(), whole, detail));
+                places.push(located(Kind::MapPage, at.offset, at.length.into(), whole, detail));
             }
             if payload {
-                let walked = self.walk(&saved.map).await;
-                places.extend(walked.into_iter().map(|(kind, offset, bytes, whole, detail)| {
-                    found(kind, offset, bytes, whole, detail)
-                }));
+                places.extend(self.walk(&saved.map).await);
             }
         }
-        Ok(())
+        Ok(places.into_iter().map(|place| Located { replica, group_id, ..place }).collect())
     }
 
     /// All payload that a map refers to, and the pages that were needed to find it.
-    async fn walk(self: &Rc<Self>, root: &[u8]) -> Vec<(Kind, u64, u64, bool, String)> {
+    async fn walk(self: &Rc<Self>, root: &[u8]) -> Vec<Located> {
         let io = Rc::new(ReadOnly { surveyor: self.clone(), pages: RefCell::default() });
         let mut found = Vec::new();
         let failed =
-            |error: &dyn std::fmt::Display| (Kind::MapPage, 0, 0, false, error.to_string());
+            |error: &dyn std::fmt::Display| located(Kind::MapPage, 0, 0, false, error.to_string());
         let map = match ExtentMap::load(root, io.clone(), &PageCache::new(CACHE_BYTES)).await {
             Ok(map) => map,
             Err(error) => return vec![failed(&error)],
@@ -260,39 +242,30 @@ impl<F: File + 'static> Surveyor<F> {
                 let whole = self.has(data.first, &data.crcs).await;
                 let bytes = u64::from(run.count) * BLOCK_SIZE_U64;
                 let detail = format!("block {}", run.start);
-                found.push((Kind::Payload, data.first.offset(), bytes, whole, detail));
+                found.push(located(Kind::Payload, data.first.offset(), bytes, whole, detail));
             }
             from = next;
         }
-        let pages = io.pages.borrow().clone();
-        let page =
-            |at: PageAddress| (Kind::MapPage, at.offset, at.length.into(), true, String::new());
-        found.extend(pages.into_iter().map(page));
+        let page = |at: PageAddress| {
+            located(Kind::MapPage, at.offset, at.length.into(), true, String::new())
+        };
+        found.extend(io.pages.take().into_iter().map(page));
         found
     }
 }
 
 /// Log id and checksums, if it is a write.
-fn write_of(header: &Bytes) -> Option<(LogId, Vec<u32>)> {
-    if !entry::is_write(header) {
-        return None;
-    }
+fn write_of(header: &Bytes) -> Option<(LogId, Rc<[u32]>)> {
     let entry = entry::decode(header, Some(WriteData::Stored)).ok()?;
-    match entry.payload {
-        EntryPayload::Normal(command) => match command.body {
-            Body::Write { crcs, .. } => Some((entry.log_id, crcs.to_vec())),
-            _ => None,
-        },
-        _ => None,
-    }
+    entry::write_of(&entry).map(|(_, crcs)| (entry.log_id, crcs.clone()))
 }
 
-struct ReadOnly<F: File> {
-    surveyor: Rc<Surveyor<F>>,
+struct ReadOnly {
+    surveyor: Rc<Surveyor>,
     pages: RefCell<Vec<PageAddress>>,
 }
 
-impl<F: File + 'static> PageIo for ReadOnly<F> {
+impl PageIo for ReadOnly {
     fn stores_ends(&self) -> bool {
         false
     }
@@ -311,7 +284,7 @@ impl<F: File + 'static> PageIo for ReadOnly<F> {
     }
 }
 
-impl<F: File + 'static> FreedSink for ReadOnly<F> {
+impl FreedSink for ReadOnly {
     fn freed(&self, _: Place, _: u32) {}
 
     fn page_freed(&self, _: PageAddress) {}

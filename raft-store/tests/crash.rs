@@ -10,7 +10,7 @@ use std::rc::Rc;
 use crate::support::crash::{IN_FLIGHT, Random, crash, env_of};
 use crate::support::pool::{append_as, format, ids, path, payload, reopen};
 use crate::support::{Image, MemoryEnv, run};
-use ballast_block::{AlignedBuf, BLOCK_SIZE, ReplicaId};
+use ballast_block::ReplicaId;
 use ballast_env::clock::Clock;
 use ballast_extent_map::Place;
 use ballast_raft_store::stream::{
@@ -85,8 +85,7 @@ async fn restored(opened: &Opened) -> Model {
         model.kept.push(Kept { id, place: stored.place.0, blocks: stored.blocks });
     }
     for kept in &model.kept {
-        let buffer = AlignedBuf::zeroed(kept.blocks as usize * BLOCK_SIZE);
-        let read = opened.streams.read_blocks(Place(kept.place), kept.blocks, buffer).await;
+        let read = opened.streams.read_blocks(Place(kept.place), kept.blocks).await;
         assert!(read.unwrap()[..] == payload(kept.id.0, kept.id.1, kept.blocks), "{kept:?}");
         assert!(opened.streams.segments().is_live(Place(kept.place)), "{kept:?}");
     }
@@ -183,7 +182,7 @@ impl Run {
             streams.segments().mark_dead(page.place, 2);
         }
         let frozen = streams.freeze();
-        let body = vec![self.model.encode()];
+        let body = self.model.encode();
         for _ in 0..random.below(4) {
             self.append(streams, random);
         }

@@ -202,7 +202,7 @@ fn survives_proof(sample: &Sample, lost: &[Placed], sequence: u64) -> bool {
     let mut headers = sample
         .image
         .written_blocks()
-        .filter_map(|block| SegmentHeader::decode(&sample.image.block(block)).ok());
+        .filter_map(|block| SegmentHeader::decode(&sample.image.block(block)));
     whole.any(|batch| batch.write_first > sequence)
         || headers.any(|header| header.first_sequence > sequence)
 }
@@ -308,7 +308,7 @@ fn damaged_segment_headers_lose_nothing() {
         let headers: Vec<u64> = sample
             .image
             .written_blocks()
-            .filter(|block| SegmentHeader::decode(&sample.image.block(*block)).is_ok())
+            .filter(|block| SegmentHeader::decode(&sample.image.block(*block)).is_some())
             .collect();
         assert!(headers.len() >= 3);
         for &header in &headers {
@@ -370,7 +370,7 @@ fn a_damaged_checkpoint_is_refused() {
         format(&env, &path()).await;
         let streams = reopen(&env, &path()).await.unwrap().streams;
         let place = append(&streams, 1, 1, 2).place;
-        let body = vec![Bytes::from(vec![3; 9000])];
+        let body = Bytes::from(vec![3; 9000]);
         streams.commit_checkpoint(streams.freeze(), body).await.unwrap();
         assert!(streams.segments().is_live(place));
         assert_eq!(streams.position(StreamId::Hot).0, 1);

@@ -144,7 +144,7 @@ fn segment_header_bytes() {
     let mut block = vec![0xff; BLOCK_SIZE];
     header.encode(&mut block);
     let block = golden("segment header", include_str!("golden/segment-header.hex"), &block);
-    assert_eq!(SegmentHeader::decode(&block), Ok(header));
+    assert_eq!(SegmentHeader::decode(&block), Some(header));
 }
 
 #[test]
@@ -194,7 +194,7 @@ fn vote_slot_bytes() {
     let mut block = vec![0xff; BLOCK_SIZE];
     slot.encode(&mut block);
     let block = golden("vote slot", include_str!("golden/vote-slot.hex"), &block);
-    assert_eq!(VoteSlot::decode(&block), Ok(slot));
+    assert_eq!(VoteSlot::decode(&block), Some(slot));
 }
 
 /// The on-disk numbers of streams and record kinds are never reassigned.

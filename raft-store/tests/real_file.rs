@@ -13,7 +13,6 @@ use std::rc::Rc;
 use crate::support::crash::{IN_FLIGHT, Random, crash};
 use crate::support::pool::{append, format, ids, path, payload, reopen};
 use crate::support::{Event, Image, MemoryEnv, WriteRecord, run};
-use ballast_block::{AlignedBuf, BLOCK_SIZE};
 use ballast_env::linux::LinuxShard;
 use ballast_env::record::{Event as Recorded, Log, Recorder};
 use ballast_raft_store::format::geometry::PoolGeometry;
@@ -47,10 +46,7 @@ fn a_pool_on_a_file() {
         for op in 1..=500 {
             append(&streams, 1, op, 1 + (op % 4) as u32);
         }
-        streams
-            .commit_checkpoint(streams.freeze(), vec![Bytes::from_static(b"body")])
-            .await
-            .unwrap();
+        streams.commit_checkpoint(streams.freeze(), Bytes::from_static(b"body")).await.unwrap();
         for op in 501..=600 {
             append(&streams, 1, op, 1);
         }
@@ -68,8 +64,7 @@ fn a_pool_on_a_file() {
         assert_eq!(ids(&opened.replay), (501..=600).map(|op| (1, op)).collect::<Vec<_>>());
         for record in &opened.replay {
             let stored = record.payload.unwrap();
-            let buffer = AlignedBuf::zeroed(BLOCK_SIZE);
-            let read = opened.streams.read_blocks(stored.place, 1, buffer).await.unwrap();
+            let read = opened.streams.read_blocks(stored.place, 1).await.unwrap();
             assert_eq!(read[..], payload(1, record.op, 1));
         }
     })

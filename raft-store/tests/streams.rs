@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use crate::support::pool::{append, append_as, format, ids, path, payload, reopen};
 use crate::support::{MemoryEnv, run};
-use ballast_block::{AlignedBuf, BLOCK_SIZE, ReplicaId};
+use ballast_block::{BLOCK_SIZE, ReplicaId};
 use ballast_env::clock::Clock;
 use ballast_raft_store::format::vote_slot::{SlotNumber, SlotState};
 use ballast_raft_store::limits::STREAM_SEAL_IDLE_MS;
@@ -42,8 +42,7 @@ fn what_is_durable_is_replayed() {
         for record in &opened.replay {
             let Some(stored) = record.payload else { continue };
             assert_eq!(record.payload_state, PayloadState::Good);
-            let buffer = AlignedBuf::zeroed(stored.blocks as usize * BLOCK_SIZE);
-            let read = opened.streams.read_blocks(stored.place, stored.blocks, buffer).await;
+            let read = opened.streams.read_blocks(stored.place, stored.blocks).await;
             assert_eq!(read.unwrap()[..], payload(record.replica.0, record.op, stored.blocks));
             assert!(opened.streams.segments().is_live(stored.place));
         }
@@ -62,9 +61,7 @@ fn payload_is_readable_at_once_and_goes_to_disk_uncopied() {
         let pending = streams.pending_payload(first.place.plus(1), 2).unwrap();
         assert_eq!(pending[..], payload(1, 1, 4)[BLOCK_SIZE..3 * BLOCK_SIZE]);
         // Across two records, from memory alone.
-        let read = |place, count: u32| {
-            streams.read_blocks(place, count, AlignedBuf::zeroed(count as usize * BLOCK_SIZE))
-        };
+        let read = |place, count| streams.read_blocks(place, count);
         let both = [payload(1, 1, 4), payload(1, 2, 4)].concat();
         assert_eq!(read(first.place, 8).await.unwrap()[..], both[..]);
         streams.durable(StreamId::Hot, first.at).await.unwrap();
@@ -244,7 +241,7 @@ fn checkpoints_bound_the_replay_and_free_segments() {
             .append(StreamId::Meta, SpaceClass::Checkpoint, page, Some(payload(0, 0, 3)), &[])
             .unwrap();
         append(&streams, 1, 13, 1);
-        let body = vec![Bytes::from(vec![1; 5000]), Bytes::from(vec![2; 3 << 20])];
+        let body = Bytes::from([vec![1; 5000], vec![2; 3 << 20]].concat());
         let committed = streams.commit_checkpoint(frozen, body.clone()).await.unwrap();
         assert_eq!((committed.checkpoint, committed.freed), (1, 1));
         // -1 hot, -1 meta, -2 body, +1 freed.
@@ -257,14 +254,14 @@ fn checkpoints_bound_the_replay_and_free_segments() {
         let again = MemoryEnv::with_image(&path(), env.image(&path()));
         let opened = reopen(&again, &path()).await.unwrap();
         assert_eq!(ids(&opened.replay), [(1, 13)]);
-        assert_eq!(opened.checkpoint_body.unwrap(), body.concat());
+        assert_eq!(opened.checkpoint_body.unwrap(), body);
         let table = opened.streams.segments().clone();
         assert!(table.is_live(places[6].place) && !table.is_live(places[0].place));
         assert!(table.is_live(page.place) && !table.is_live(page.place.plus(3)));
         assert_eq!(table.counts().live_blocks, 6 * 200 + 3 + 1);
         let victims = table.victims(10, u32::MAX);
         let frozen = opened.streams.freeze();
-        let committed = opened.streams.commit_checkpoint(frozen, vec![]).await.unwrap();
+        let committed = opened.streams.commit_checkpoint(frozen, Bytes::new()).await.unwrap();
         assert_eq!(committed.checkpoint, 2);
         assert_eq!(committed.freed, 1, "nothing is retained any more");
         assert!(victims.iter().all(|victim| victim.live_blocks > 0));

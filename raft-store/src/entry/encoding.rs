@@ -11,7 +11,7 @@ use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::ENTRY_BLOCKS_MAX;
 use ballast_block::{AlignedBuf, AttachmentId, BlockRange, Epoch, Generation, NodeId, ShardId};
 use ballast_extent_map::ONLY_BRANCH;
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes, TryGetError};
 use thiserror::Error;
 
 use super::{Body, Command, JoinedWrite, Origin, Targets, WriteData};
@@ -49,6 +49,12 @@ pub enum DecodeEntryError {
     FieldOutOfRange(&'static str),
     #[error("entry payload does not match its checksum or length")]
     PayloadMismatch,
+}
+
+impl From<TryGetError> for DecodeEntryError {
+    fn from(_: TryGetError) -> Self {
+        Self::Short
+    }
 }
 
 const KIND_BLANK: u8 = 0;
@@ -146,9 +152,14 @@ fn encode_long(bytes: &[u8], out: &mut Vec<u8>) -> Option<WriteData> {
         out.put_slice(bytes);
         return None;
     }
+    Some(WriteData::Memory(padded(bytes)))
+}
+
+/// A copy of `bytes` in whole blocks.
+pub(crate) fn padded(bytes: &[u8]) -> Bytes {
     let mut padded = AlignedBuf::zeroed(bytes.len().next_multiple_of(BLOCK_SIZE));
     padded[..bytes.len()].copy_from_slice(bytes);
-    Some(WriteData::Memory(padded.freeze()))
+    padded.freeze()
 }
 
 /// The facts that an encoded header gives without its payload.
@@ -165,13 +176,13 @@ pub struct Outline {
 /// payload are *not* checked here: its reader does, once.
 pub fn decode(mut header: &[u8], payload: Option<WriteData>) -> Result<Entry, DecodeEntryError> {
     let input = &mut header;
-    let kind = u8_of(input)?;
-    let _reserved = u8_of(input)?;
-    let needed = u16_of(input)?;
+    let kind = input.try_get_u8()?;
+    let _reserved = input.try_get_u8()?;
+    let needed = input.try_get_u16_le()?;
     if needed > ENTRY_VERSION {
         return Err(DecodeEntryError::NewerVersion { needed });
     }
-    let id = log_id(u64_of(input)?, u64_of(input)?);
+    let id = log_id(input.try_get_u64_le()?, input.try_get_u64_le()?);
     let payload = match kind {
         KIND_BLANK => EntryPayload::Blank,
         KIND_MEMBERSHIP => {
@@ -199,7 +210,7 @@ pub fn outline(header: &[u8]) -> Result<Outline, DecodeEntryError> {
         unknown => return Err(DecodeEntryError::UnknownKind(unknown)),
     };
     let mut rest = header.get(skip..).ok_or(DecodeEntryError::Short)?;
-    let number = u32_of(&mut rest)?;
+    let number = rest.try_get_u32_le()?;
     let payload_blocks = match kind {
         KIND_WRITE | KIND_JOINED => number,
         _ if number as usize <= INLINE_BYTES_MAX => 0,
@@ -215,7 +226,7 @@ pub fn outline(header: &[u8]) -> Result<Outline, DecodeEntryError> {
 pub(crate) fn id_of(header: &[u8]) -> Result<LogId, DecodeEntryError> {
     // Skip the kind, a reserved byte and the version.
     let input = &mut header.get(4..).ok_or(DecodeEntryError::Short)?;
-    Ok(log_id(u64_of(input)?, u64_of(input)?))
+    Ok(log_id(input.try_get_u64_le()?, input.try_get_u64_le()?))
 }
 
 pub(crate) fn is_write(header: &[u8]) -> bool {
@@ -224,16 +235,16 @@ pub(crate) fn is_write(header: &[u8]) -> bool {
 
 fn decode_origin(input: &mut &[u8]) -> Result<Origin, DecodeEntryError> {
     let origin = Origin {
-        attachment: AttachmentId(u64_of(input)?),
-        generation: Generation(u64_of(input)?),
-        request: u64_of(input)?,
-        answered_below: u64_of(input)?,
-        epoch: Epoch::new(u64_of(input)?),
-        holder: NodeId(u32_of(input)?),
+        attachment: AttachmentId(input.try_get_u64_le()?),
+        generation: Generation(input.try_get_u64_le()?),
+        request: input.try_get_u64_le()?,
+        answered_below: input.try_get_u64_le()?,
+        epoch: Epoch::new(input.try_get_u64_le()?),
+        holder: NodeId(input.try_get_u32_le()?),
         key: 0,
     };
-    match u32_of(input)? {
-        0 | ONLY_BRANCH => Ok(Origin { key: u32_of(input)?, ..origin }),
+    match input.try_get_u32_le()? {
+        0 | ONLY_BRANCH => Ok(Origin { key: input.try_get_u32_le()?, ..origin }),
         other => Err(DecodeEntryError::UnknownBranch(other)),
     }
 }
@@ -260,7 +271,7 @@ fn decode_body(
             Ok(Body::Write { targets, crcs, data })
         }
         KIND_TRIM => {
-            let (start, count) = (u64_of(input)?, u64_of(input)?);
+            let (start, count) = (input.try_get_u64_le()?, input.try_get_u64_le()?);
             if start.checked_add(count).is_none() {
                 return Err(DecodeEntryError::FieldOutOfRange("block count"));
             }
@@ -271,7 +282,7 @@ fn decode_body(
 }
 
 fn decode_range(input: &mut &[u8]) -> Result<BlockRange, DecodeEntryError> {
-    let (start, count) = (u64_of(input)?, u32_of(input)?);
+    let (start, count) = (input.try_get_u64_le()?, input.try_get_u32_le()?);
     if count == 0 || count as usize > ENTRY_BLOCKS_MAX {
         return Err(DecodeEntryError::FieldOutOfRange("block count"));
     }
@@ -282,13 +293,13 @@ fn decode_range(input: &mut &[u8]) -> Result<BlockRange, DecodeEntryError> {
 }
 
 fn decode_joined(input: &mut &[u8]) -> Result<Targets, DecodeEntryError> {
-    let (blocks, count) = (u32_of(input)?, u32_of(input)? as usize);
+    let (blocks, count) = (input.try_get_u32_le()?, input.try_get_u32_le()? as usize);
     if !(2..=JOINED_WRITES_MAX).contains(&count) {
         return Err(DecodeEntryError::FieldOutOfRange("write count"));
     }
     let mut writes = Vec::with_capacity(count);
     for _ in 0..count {
-        writes.push(JoinedWrite { request: u64_of(input)?, range: decode_range(input)? });
+        writes.push(JoinedWrite { request: input.try_get_u64_le()?, range: decode_range(input)? });
     }
     let sum: u32 = writes.iter().map(|write| write.range.count).sum();
     if sum != blocks || blocks as usize > JOINED_BLOCKS_MAX {
@@ -298,14 +309,13 @@ fn decode_joined(input: &mut &[u8]) -> Result<Targets, DecodeEntryError> {
 }
 
 fn decode_crcs(input: &mut &[u8], blocks: usize) -> Result<Rc<[u32]>, DecodeEntryError> {
-    let (bytes, rest) = input.split_at_checked(blocks * 4).ok_or(DecodeEntryError::Short)?;
-    *input = rest;
+    let bytes = input.split_off(..blocks * 4).ok_or(DecodeEntryError::Short)?;
     Ok(bytes.as_chunks().0.iter().map(|crc| u32::from_le_bytes(*crc)).collect())
 }
 
 fn decode_long(input: &mut &[u8], payload: Option<WriteData>) -> Result<Bytes, DecodeEntryError> {
-    let len = u32_of(input)? as usize;
-    let crc = u32_of(input)?;
+    let len = input.try_get_u32_le()? as usize;
+    let crc = input.try_get_u32_le()?;
     let bytes = if len <= INLINE_BYTES_MAX {
         Bytes::copy_from_slice(input.get(..len).ok_or(DecodeEntryError::Short)?)
     } else {
@@ -361,21 +371,6 @@ pub fn decode_membership(bytes: Bytes) -> Result<Membership, DecodeEntryError> {
     Membership::new(configs, nodes).map_err(|_| invalid())
 }
 
-macro_rules! read_number {
-    ($name:ident, $type:ty, $get:ident) => {
-        fn $name(input: &mut &[u8]) -> Result<$type, DecodeEntryError> {
-            if input.len() < size_of::<$type>() {
-                return Err(DecodeEntryError::Short);
-            }
-            Ok(input.$get())
-        }
-    };
-}
-read_number!(u8_of, u8, get_u8);
-read_number!(u16_of, u16, get_u16_le);
-read_number!(u32_of, u32, get_u32_le);
-read_number!(u64_of, u64, get_u64_le);
-
 #[cfg(test)]
 mod tests {
     use std::assert_matches;
@@ -384,6 +379,13 @@ mod tests {
 
     use super::*;
     use crate::entry::tests::small;
+
+    fn encoded(command: Command) -> (Vec<u8>, Option<WriteData>) {
+        let entry = Entry { log_id: log_id(1, 2), payload: EntryPayload::Normal(command) };
+        let mut header = Vec::new();
+        let data = encode(&entry, &mut header);
+        (header, data)
+    }
 
     fn round_trip(payload: EntryPayload) {
         let entry = Entry { log_id: log_id(3, 77), payload };
@@ -435,9 +437,7 @@ mod tests {
     fn joined_writes_whose_counts_disagree_fail_to_decode() {
         const BLOCKS_AT: usize = 72;
         let joined = Command::join(&[small(1, 0, 0, 2), small(2, 0, 9, 1)], &BufferPool::default());
-        let entry = Entry { log_id: log_id(1, 2), payload: EntryPayload::Normal(joined) };
-        let mut header = Vec::new();
-        encode(&entry, &mut header);
+        let (header, _) = encoded(joined);
         for (at, value) in [(BLOCKS_AT, 2), (BLOCKS_AT + 4, 1), (BLOCKS_AT + 4, 33)] {
             let mut wrong = header.clone();
             wrong[at] = value;
@@ -453,9 +453,7 @@ mod tests {
         let write = Command::write(origin, 9, AlignedBuf::zeroed(BLOCK_SIZE).freeze());
         let trim = Command { origin, body: Body::Trim { start: 1, count: 2 } };
         for (command, branch) in [(write, 1), (trim, 1), (Command::control(Bytes::new()), 0)] {
-            let entry = Entry { log_id: log_id(1, 2), payload: EntryPayload::Normal(command) };
-            let mut header = Vec::new();
-            let data = encode(&entry, &mut header);
+            let (mut header, data) = encoded(command);
             assert_eq!(header[BRANCH_AT..][..4], [branch, 0, 0, 0]);
             header[BRANCH_AT] = 2;
             assert_matches!(decode(&header, data), Err(DecodeEntryError::UnknownBranch(2)));
@@ -466,9 +464,7 @@ mod tests {
     fn a_truncated_header_fails_to_decode() {
         let payload = AlignedBuf::zeroed(BLOCK_SIZE).freeze();
         let command = Command::write(Origin::default(), 9, payload);
-        let entry = Entry { log_id: log_id(1, 2), payload: EntryPayload::Normal(command) };
-        let mut header = Vec::new();
-        let data = encode(&entry, &mut header);
+        let (header, data) = encoded(command);
         for cut in 0..header.len() {
             assert!(decode(&header[..cut], data.clone()).is_err(), "cut at {cut}");
         }

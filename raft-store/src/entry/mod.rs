@@ -16,8 +16,9 @@ pub use self::encoding::{
     DecodeEntryError, ENTRY_HEADER_BYTES_MAX, ENTRY_VERSION, INLINE_BYTES_MAX, Outline, decode,
     decode_membership, encode, encode_membership, outline,
 };
-pub(crate) use self::encoding::{id_of, is_write};
+pub(crate) use self::encoding::{id_of, is_write, padded};
 use crate::limits::{JOINED_BLOCKS_MAX, JOINED_WRITES_MAX};
+use crate::types::{Entry, EntryPayload};
 
 /// Application data of an entry.
 #[derive(Clone, Debug, PartialEq)]
@@ -205,6 +206,16 @@ impl Command {
     /// Whether the extent map may change when it is applied.
     pub fn changes_map(&self) -> bool {
         !matches!(self.body, Body::Control(_))
+    }
+}
+
+/// The blocks and checksums of an entry that is a write.
+pub(crate) fn write_of(entry: &Entry) -> Option<(&Targets, &Rc<[u32]>)> {
+    match &entry.payload {
+        EntryPayload::Normal(Command { body: Body::Write { targets, crcs, .. }, .. }) => {
+            Some((targets, crcs))
+        }
+        _ => None,
     }
 }
 

@@ -7,11 +7,14 @@
 
 use ballast_block::limits::ENTRY_BLOCKS_MAX;
 use ballast_block::{BLOCK_SIZE, ReplicaId};
-use bytes::Bytes;
+use bytes::{Buf, BufMut, Bytes};
 use thiserror::Error;
 
-use super::fields::{BlockProblem, Reader, Writer, check_block, seal_block};
-use super::{NO_SEGMENT, SegmentNumber};
+use super::SegmentNumber;
+use super::fields::{
+    BlockProblem, LISTED_BYTES, check_block, get_last_ops, get_next_segment, put_last_ops,
+    put_next_segment, seal_block,
+};
 use crate::format::record::{RecordHead, RecordKind, StreamId};
 use crate::limits::{BATCH_REPLICAS_MAX, RECORD_BODY_BYTES_MAX};
 
@@ -24,7 +27,6 @@ const BLOCK_AT: usize = 56;
 const USED_AT: usize = 72;
 const CRC_AT: usize = 92;
 const LIST_AT: usize = 96;
-const LISTED_BYTES: usize = 16;
 const RECORD_HEAD_BYTES: usize = 28;
 const VERSION: u16 = 1;
 
@@ -125,12 +127,12 @@ impl BatchWriter {
     /// Starts a header with the list of the batch before.
     pub fn start(block: &mut [u8], previous: &[(ReplicaId, u64)]) -> Self {
         assert!(block.len() == BLOCK_SIZE && previous.len() <= BATCH_REPLICAS_MAX);
-        let mut out = Writer::new(block, LIST_AT);
-        for (replica, op) in previous {
-            out.u64(replica.0);
-            out.u64(*op);
+        put_last_ops(&mut block[LIST_AT..], previous);
+        Self {
+            at: LIST_AT + previous.len() * LISTED_BYTES,
+            records: 0,
+            listed: previous.len() as u16,
         }
-        Self { at: out.at(), records: 0, listed: previous.len() as u16 }
     }
 
     pub fn has_space(&self, body: usize) -> bool {
@@ -143,17 +145,17 @@ impl BatchWriter {
     /// When it does not fit.
     pub fn push(&mut self, block: &mut [u8], record: &RecordHead<'_>, blocks: u32, digest: u32) {
         assert!(record.body.len() <= RECORD_BODY_BYTES_MAX && self.has_space(record.body.len()));
-        let mut out = Writer::new(block, self.at);
-        out.u8(record.kind as u8);
-        out.u8(0);
-        out.u16(record.body.len() as u16);
-        out.u16(blocks as u16);
-        out.u16(0);
-        out.u64(record.replica.0);
-        out.u64(record.op);
-        out.u32(digest);
-        out.bytes(record.body);
-        self.at = out.at();
+        let mut out = &mut block[self.at..];
+        out.put_u8(record.kind as u8);
+        out.put_u8(0);
+        out.put_u16_le(record.body.len() as u16);
+        out.put_u16_le(blocks as u16);
+        out.put_u16_le(0);
+        out.put_u64_le(record.replica.0);
+        out.put_u64_le(record.op);
+        out.put_u32_le(digest);
+        out.put_slice(record.body);
+        self.at += RECORD_HEAD_BYTES + record.body.len();
         self.records += 1;
     }
 
@@ -164,26 +166,25 @@ impl BatchWriter {
     /// Fills in the fixed fields and the checksum; returns it.
     pub fn finish(&self, block: &mut [u8], fields: &BatchFields) -> u32 {
         block[self.at..].fill(0);
-        let mut out = Writer::new(block, 0);
-        out.u32(MAGIC);
-        out.u16(VERSION);
-        out.u8(fields.stream as u8);
-        out.u8(0);
-        out.u64(fields.pool_tag);
-        out.u32(fields.segment.0);
-        out.u32(fields.next.map_or(NO_SEGMENT, |next| next.0));
-        out.u64(fields.generation);
-        out.u64(fields.segment_sequence);
-        out.u64(fields.sequence);
-        out.u64(fields.write_first);
-        out.u32(fields.block);
-        out.u32(fields.payload_blocks);
-        out.u32(fields.previous_crc);
-        out.u16(self.records);
-        out.u16(self.listed);
-        out.u16(self.at as u16);
-        let unused = out.at();
-        block[unused..LIST_AT].fill(0);
+        let mut out = &mut block[..LIST_AT];
+        out.put_u32_le(MAGIC);
+        out.put_u16_le(VERSION);
+        out.put_u8(fields.stream as u8);
+        out.put_u8(0);
+        out.put_u64_le(fields.pool_tag);
+        out.put_u32_le(fields.segment.0);
+        put_next_segment(&mut out, fields.next);
+        out.put_u64_le(fields.generation);
+        out.put_u64_le(fields.segment_sequence);
+        out.put_u64_le(fields.sequence);
+        out.put_u64_le(fields.write_first);
+        out.put_u32_le(fields.block);
+        out.put_u32_le(fields.payload_blocks);
+        out.put_u32_le(fields.previous_crc);
+        out.put_u16_le(self.records);
+        out.put_u16_le(self.listed);
+        out.put_u16_le(self.at as u16);
+        out.fill(0);
         seal_block(block, CRC_AT)
     }
 }
@@ -226,24 +227,21 @@ impl Batch {
             BlockProblem::Magic => DecodeBatchError::NotABatch,
             BlockProblem::Checksum => DecodeBatchError::Damaged,
         })?;
-        let fields = &mut Reader::new(block, 4);
-        let version = fields.u16().ok_or(SHORT)?;
+        let fields = &mut &block[4..];
+        let version = fields.get_u16_le();
         if version != VERSION {
             return Err(DecodeBatchError::NewerVersion(version));
         }
-        let fixed = decode_fixed(fields).ok_or(SHORT)??;
-        let records = fields.u16().ok_or(SHORT)?;
-        let listed = usize::from(fields.u16().ok_or(SHORT)?);
-        let end = usize::from(fields.u16().ok_or(SHORT)?);
-        if end > BLOCK_SIZE || listed > BATCH_REPLICAS_MAX {
-            return Err(DecodeBatchError::FieldOutOfRange("length"));
+        let fixed = decode_fixed(fields)?;
+        let records = fields.get_u16_le();
+        let listed = usize::from(fields.get_u16_le());
+        let end = usize::from(fields.get_u16_le());
+        let records_at = LIST_AT + listed * LISTED_BYTES;
+        if end > BLOCK_SIZE || listed > BATCH_REPLICAS_MAX || records_at > end {
+            return Err(SHORT);
         }
-        let mut list = Reader::new(&block[..end], LIST_AT);
-        let previous = (0..listed)
-            .map(|_| Some((ReplicaId(list.u64()?), list.u64()?)))
-            .collect::<Option<Vec<_>>>()
-            .ok_or(SHORT)?;
-        let records = decode_records(&block.slice(..end), list.at(), records)?;
+        let previous = get_last_ops(&block[LIST_AT..], listed);
+        let records = decode_records(block.slice(records_at..end), records)?;
         let payload: u32 = records.iter().map(|record| record.payload_blocks).sum();
         if payload != fixed.payload_blocks || payload as usize > ENTRY_BLOCKS_MAX {
             return Err(DecodeBatchError::FieldOutOfRange("payload blocks"));
@@ -269,63 +267,51 @@ pub fn note_op(list: &mut Vec<(ReplicaId, u64)>, replica: ReplicaId, op: u64) {
 
 const SHORT: DecodeBatchError = DecodeBatchError::FieldOutOfRange("length");
 
-type FixedResult = Result<BatchFields, DecodeBatchError>;
-
-fn decode_fixed(fields: &mut Reader<'_>) -> Option<FixedResult> {
-    let Some(stream) = StreamId::from_number(fields.u8()?) else {
-        return Some(Err(DecodeBatchError::FieldOutOfRange("stream")));
-    };
-    fields.skip(1)?;
-    let pool_tag = fields.u64()?;
-    let segment = SegmentNumber(fields.u32()?);
-    let next = fields.u32()?;
-    Some(Ok(BatchFields {
-        stream,
-        pool_tag,
-        segment,
-        next: (next != NO_SEGMENT).then_some(SegmentNumber(next)),
-        generation: fields.u64()?,
-        segment_sequence: fields.u64()?,
-        sequence: fields.u64()?,
-        write_first: fields.u64()?,
-        block: fields.u32()?,
-        payload_blocks: fields.u32()?,
-        previous_crc: fields.u32()?,
-    }))
+fn decode_fixed(fields: &mut &[u8]) -> Result<BatchFields, DecodeBatchError> {
+    let stream = StreamId::from_number(fields.get_u8());
+    fields.advance(1);
+    Ok(BatchFields {
+        stream: stream.ok_or(DecodeBatchError::FieldOutOfRange("stream"))?,
+        pool_tag: fields.get_u64_le(),
+        segment: SegmentNumber(fields.get_u32_le()),
+        next: get_next_segment(fields),
+        generation: fields.get_u64_le(),
+        segment_sequence: fields.get_u64_le(),
+        sequence: fields.get_u64_le(),
+        write_first: fields.get_u64_le(),
+        block: fields.get_u32_le(),
+        payload_blocks: fields.get_u32_le(),
+        previous_crc: fields.get_u32_le(),
+    })
 }
 
-fn decode_records(
-    block: &Bytes,
-    at: usize,
-    count: u16,
-) -> Result<Vec<BatchRecord>, DecodeBatchError> {
-    let fields = &mut Reader::new(block, at);
+fn decode_records(mut rest: Bytes, count: u16) -> Result<Vec<BatchRecord>, DecodeBatchError> {
     let mut records = Vec::with_capacity(usize::from(count).min(BLOCK_SIZE / RECORD_HEAD_BYTES));
     let mut payload_first = 0;
     for _ in 0..count {
-        let number = fields.u8().ok_or(SHORT)?;
+        let number = *rest.first().ok_or(SHORT)?;
         let kind = RecordKind::from_number(number).ok_or(DecodeBatchError::UnknownKind(number))?;
-        let mut head = || {
-            fields.skip(1)?;
-            let length = usize::from(fields.u16()?);
-            let payload_blocks = u32::from(fields.u16()?);
-            fields.skip(2)?;
-            let replica = ReplicaId(fields.u64()?);
-            let op = fields.u64()?;
-            let digest = fields.u32()?;
-            let body_at = fields.at();
-            fields.skip(length)?;
-            let body = block.slice(body_at..body_at + length);
-            Some(BatchRecord { kind, replica, op, body, payload_first, payload_blocks, digest })
-        };
-        let record = head().ok_or(SHORT)?;
-        payload_first += record.payload_blocks;
-        records.push(record);
+        let mut head = rest.get(2..RECORD_HEAD_BYTES).ok_or(SHORT)?;
+        let end = RECORD_HEAD_BYTES + usize::from(head.get_u16_le());
+        let payload_blocks = u32::from(head.get_u16_le());
+        head.advance(2);
+        let replica = ReplicaId(head.get_u64_le());
+        let op = head.get_u64_le();
+        let digest = head.get_u32_le();
+        let body = rest.slice_ref(rest.get(RECORD_HEAD_BYTES..end).ok_or(SHORT)?);
+        records.push(BatchRecord {
+            kind,
+            replica,
+            op,
+            body,
+            payload_first,
+            payload_blocks,
+            digest,
+        });
+        payload_first += payload_blocks;
+        rest.advance(end);
     }
-    if fields.at() != block.len() {
-        return Err(SHORT);
-    }
-    Ok(records)
+    if rest.is_empty() { Ok(records) } else { Err(SHORT) }
 }
 
 #[cfg(test)]

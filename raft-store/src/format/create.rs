@@ -13,10 +13,9 @@ use thiserror::Error;
 
 use super::geometry::{SUPERBLOCK_OFFSETS, VOTE_SLOTS_OFFSET};
 use super::superblock::{
-    CheckpointBody, DecodeSuperblockError, Features, INCOMPAT_LEVEL, Lineage, StreamStart,
-    Superblock,
+    CheckpointBody, Features, INCOMPAT_LEVEL, Lineage, StreamStart, Superblock,
 };
-use super::{PoolGeometry, SegmentNumber};
+use super::{PoolGeometry, SegmentNumber, wipe};
 
 #[derive(Clone, Debug)]
 pub struct FormatOptions {
@@ -119,18 +118,13 @@ async fn inspect<F: File>(
     let (read, start) = file.read_at(0, AlignedBuf::zeroed(VOTE_SLOTS_OFFSET as usize)).await;
     read?;
     let path = || path.display().to_string();
-    if SUPERBLOCK_OFFSETS.iter().any(|&offset| was_superblock(&start[offset as usize..])) {
+    if SUPERBLOCK_OFFSETS.iter().any(|&offset| wipe::superblock(&start, offset).is_some()) {
         return Err(FormatPoolError::HoldsPool { path: path() });
     }
     if !options.overwrite_foreign && start.iter().any(|&byte| byte != 0) {
         return Err(FormatPoolError::HoldsForeignData { path: path() });
     }
     Ok((geometry, start))
-}
-
-/// Whether `block` holds a superblock or the remains of one.
-fn was_superblock(block: &[u8]) -> bool {
-    Superblock::decode(&block[..BLOCK_SIZE]) != Err(DecodeSuperblockError::NotASuperblock)
 }
 
 fn new_superblock(env: &Env, options: &FormatOptions, geometry: PoolGeometry) -> Superblock {
@@ -161,7 +155,7 @@ fn new_superblock(env: &Env, options: &FormatOptions, geometry: PoolGeometry) ->
 }
 
 pub(crate) fn encoded(superblock: &Superblock) -> Bytes {
-    let mut block = AlignedBuf::zeroed(BLOCK_SIZE_U64 as usize);
+    let mut block = AlignedBuf::zeroed(BLOCK_SIZE);
     superblock.encode(&mut block);
     block.freeze()
 }

@@ -16,9 +16,6 @@ pub mod wipe;
 
 pub use geometry::{PoolGeometry, SegmentNumber};
 
-/// Number of a segment that stands for "none" on disk.
-pub(crate) const NO_SEGMENT: u32 = u32::MAX;
-
 /// The first 8 bytes of a pool's id. Blocks carry it to distinguish them from those of an earlier
 /// pool on the same disk.
 pub fn pool_tag(pool: ballast_block::PoolId) -> u64 {

@@ -1,10 +1,13 @@
 //! The first block of a segment: its pool and use, and its link to the previous segment.
 
 use ballast_block::{BLOCK_SIZE, PoolId, ReplicaId};
-use thiserror::Error;
+use bytes::{Buf, BufMut};
 
-use super::fields::{Reader, Writer, check_block, seal_block};
-use super::{NO_SEGMENT, SegmentNumber, pool_tag};
+use super::fields::{
+    check_block, get_last_ops, get_next_segment, get_uuid, put_last_ops, put_next_segment,
+    seal_block,
+};
+use super::{SegmentNumber, pool_tag};
 use crate::format::record::StreamId;
 use crate::limits::BATCH_REPLICAS_MAX;
 
@@ -57,74 +60,50 @@ pub struct SegmentHeader {
     pub previous: Vec<(ReplicaId, u64)>,
 }
 
-#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
-#[error("not a segment header of a version that this program reads")]
-pub struct NotASegmentHeader;
-
 impl SegmentHeader {
     pub fn encode(&self, block: &mut [u8]) {
         assert!(block.len() == BLOCK_SIZE && self.previous.len() <= BATCH_REPLICAS_MAX);
         block.fill(0);
-        let mut out = Writer::new(block, 0);
-        out.u32(MAGIC);
-        out.u16(VERSION);
-        out.u8(self.used_for.number());
-        out.u8(0);
-        out.u64(pool_tag(self.pool));
-        out.bytes(self.pool.as_bytes());
-        out.u32(self.segment.0);
-        out.u32(self.next.map_or(NO_SEGMENT, |next| next.0));
-        out.u64(self.generation);
-        out.u64(self.segment_sequence);
-        out.u64(self.first_sequence);
-        out.u32(self.segment_blocks);
-        out.u32(self.previous.len() as u32);
-        let mut out = Writer::new(block, LIST_AT);
-        for (replica, op) in &self.previous {
-            out.u64(replica.0);
-            out.u64(*op);
-        }
+        let mut out = &mut *block;
+        out.put_u32_le(MAGIC);
+        out.put_u16_le(VERSION);
+        out.put_u8(self.used_for.number());
+        out.put_u8(0);
+        out.put_u64_le(pool_tag(self.pool));
+        out.put_slice(self.pool.as_bytes());
+        out.put_u32_le(self.segment.0);
+        put_next_segment(&mut out, self.next);
+        out.put_u64_le(self.generation);
+        out.put_u64_le(self.segment_sequence);
+        out.put_u64_le(self.first_sequence);
+        out.put_u32_le(self.segment_blocks);
+        out.put_u32_le(self.previous.len() as u32);
+        put_last_ops(&mut block[LIST_AT..], &self.previous);
         seal_block(block, CRC_AT);
     }
 
-    pub fn decode(block: &[u8]) -> Result<Self, NotASegmentHeader> {
-        check_block(block, MAGIC, CRC_AT).map_err(|_| NotASegmentHeader)?;
-        Self::decode_fields(block).ok_or(NotASegmentHeader)
-    }
-
-    fn decode_fields(block: &[u8]) -> Option<Self> {
-        let fields = &mut Reader::new(block, 4);
-        if fields.u16()? != VERSION {
+    /// `None` unless the block is an intact segment header that this version reads.
+    pub fn decode(block: &[u8]) -> Option<Self> {
+        check_block(block, MAGIC, CRC_AT).ok()?;
+        let mut fields = &block[4..];
+        if fields.get_u16_le() != VERSION {
             return None;
         }
-        let used_for = SegmentUse::from_number(fields.u8()?)?;
-        fields.skip(1 + 8)?;
-        let pool = PoolId::from_bytes(fields.array()?);
-        let segment = SegmentNumber(fields.u32()?);
-        let next = fields.u32()?;
-        let next = (next != NO_SEGMENT).then_some(SegmentNumber(next));
-        let generation = fields.u64()?;
-        let segment_sequence = fields.u64()?;
-        let first_sequence = fields.u64()?;
-        let segment_blocks = fields.u32()?;
-        let count = fields.u32()? as usize;
-        if count > BATCH_REPLICAS_MAX {
-            return None;
-        }
-        let mut list = Reader::new(block, LIST_AT);
-        let previous = (0..count)
-            .map(|_| Some((ReplicaId(list.u64()?), list.u64()?)))
-            .collect::<Option<_>>()?;
+        let used_for = SegmentUse::from_number(fields.get_u8())?;
+        fields.advance(1 + 8);
         Some(Self {
-            pool,
             used_for,
-            segment,
-            next,
-            generation,
-            segment_sequence,
-            first_sequence,
-            segment_blocks,
-            previous,
+            pool: PoolId::from_bytes(get_uuid(&mut fields)),
+            segment: SegmentNumber(fields.get_u32_le()),
+            next: get_next_segment(&mut fields),
+            generation: fields.get_u64_le(),
+            segment_sequence: fields.get_u64_le(),
+            first_sequence: fields.get_u64_le(),
+            segment_blocks: fields.get_u32_le(),
+            previous: match fields.get_u32_le() as usize {
+                count @ ..=BATCH_REPLICAS_MAX => get_last_ops(&block[LIST_AT..], count),
+                _ => return None,
+            },
         })
     }
 }

@@ -5,10 +5,13 @@
 
 use ballast_block::limits::NODE_SHARDS_MAX;
 use ballast_block::{BLOCK_SIZE, ClusterId, Level, NodeId, PoolId, ShardId};
+use bytes::{Buf, BufMut};
 use thiserror::Error;
 
-use super::fields::{BlockProblem, Reader, Writer, check_block, seal_block};
-use super::{NO_SEGMENT, PoolGeometry, SegmentNumber};
+use super::fields::{
+    BlockProblem, check_block, get_next_segment, get_uuid, put_next_segment, seal_block,
+};
+use super::{PoolGeometry, SegmentNumber};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"BLST");
 const CRC_AT: usize = 4;
@@ -148,45 +151,45 @@ impl Superblock {
     pub fn encode(&self, block: &mut [u8]) {
         assert!(block.len() == BLOCK_SIZE && self.body.segments.len() <= CHECKPOINT_SEGMENTS_MAX);
         block.fill(0);
-        let mut out = Writer::new(block, 0);
-        out.u32(MAGIC);
-        out.u32(0);
-        out.u32(SUPERBLOCK_VERSION);
-        out.u32(self.node.0);
-        out.u64(self.features.compat);
-        out.u64(self.features.ro_compat);
-        out.u64(self.features.incompat);
-        out.bytes(self.cluster.as_bytes());
-        out.bytes(self.pool.as_bytes());
-        out.u32(self.geometry.segment_blocks);
-        out.u32(self.geometry.segments);
-        out.u64(self.generation);
-        out.u64(self.boot_counter);
-        out.u64(self.checkpoint);
-        out.u64(self.body.length);
-        out.u32(self.body.crc);
-        out.u32(self.body.segments.len() as u32);
-        let mut out = Writer::new(block, LINEAGE_AT);
-        out.u64(self.lineage.settled);
-        out.u64(self.lineage.settled_boot);
-        out.u64(self.lineage.offered);
-        out.u64(self.lineage.renewed);
-        let mut out = Writer::new(block, POSITIONS_AT);
+        let mut out = &mut *block;
+        out.put_u32_le(MAGIC);
+        out.put_u32_le(0);
+        out.put_u32_le(SUPERBLOCK_VERSION);
+        out.put_u32_le(self.node.0);
+        out.put_u64_le(self.features.compat);
+        out.put_u64_le(self.features.ro_compat);
+        out.put_u64_le(self.features.incompat);
+        out.put_slice(self.cluster.as_bytes());
+        out.put_slice(self.pool.as_bytes());
+        out.put_u32_le(self.geometry.segment_blocks);
+        out.put_u32_le(self.geometry.segments);
+        out.put_u64_le(self.generation);
+        out.put_u64_le(self.boot_counter);
+        out.put_u64_le(self.checkpoint);
+        out.put_u64_le(self.body.length);
+        out.put_u32_le(self.body.crc);
+        out.put_u32_le(self.body.segments.len() as u32);
+        let mut out = &mut block[LINEAGE_AT..];
+        out.put_u64_le(self.lineage.settled);
+        out.put_u64_le(self.lineage.settled_boot);
+        out.put_u64_le(self.lineage.offered);
+        out.put_u64_le(self.lineage.renewed);
+        let mut out = &mut block[POSITIONS_AT..];
         for start in &self.starts {
-            out.u32(start.segment.0);
-            out.u32(start.block);
-            out.u64(start.generation);
-            out.u64(start.segment_sequence);
-            out.u64(start.sequence);
-            out.u32(start.next.map_or(NO_SEGMENT, |next| next.0));
-            out.u32(0);
+            out.put_u32_le(start.segment.0);
+            out.put_u32_le(start.block);
+            out.put_u64_le(start.generation);
+            out.put_u64_le(start.segment_sequence);
+            out.put_u64_le(start.sequence);
+            put_next_segment(&mut out, start.next);
+            out.put_u32_le(0);
         }
-        Writer::new(block, LEVEL_AT).u32(self.level.number());
-        Writer::new(block, SHARD_AT).u32(self.shard.map_or(0, |shard| shard.0 + 1));
-        Writer::new(block, PARTITIONS_AT).bytes(&PROTECTIVE_ENTRY);
-        Writer::new(block, MBR_SIGNATURE_AT).bytes(&MBR_SIGNATURE);
-        let mut out = Writer::new(block, SEGMENTS_AT);
-        self.body.segments.iter().for_each(|segment| out.u32(segment.0));
+        (&mut block[LEVEL_AT..]).put_u32_le(self.level.number());
+        (&mut block[SHARD_AT..]).put_u32_le(self.shard.map_or(0, |shard| shard.0 + 1));
+        (&mut block[PARTITIONS_AT..]).put_slice(&PROTECTIVE_ENTRY);
+        (&mut block[MBR_SIGNATURE_AT..]).put_slice(&MBR_SIGNATURE);
+        let mut out = &mut block[SEGMENTS_AT..];
+        self.body.segments.iter().for_each(|segment| out.put_u32_le(segment.0));
         seal_block(block, CRC_AT);
     }
 
@@ -197,41 +200,39 @@ impl Superblock {
             BlockProblem::Magic => DecodeSuperblockError::NotASuperblock,
             BlockProblem::Checksum => DecodeSuperblockError::Damaged,
         })?;
-        let fields = &mut Reader::new(block, 8);
-        let version = fields.u32().expect(IN_BLOCK);
+        let fields = &mut &block[8..];
+        let version = fields.get_u32_le();
         if version != SUPERBLOCK_VERSION {
             return Err(DecodeSuperblockError::NewerVersion(version));
         }
-        let node = NodeId(fields.u32().expect(IN_BLOCK));
+        let node = NodeId(fields.get_u32_le());
         let features = Features {
-            compat: fields.u64().expect(IN_BLOCK),
-            ro_compat: fields.u64().expect(IN_BLOCK),
-            incompat: fields.u64().expect(IN_BLOCK),
+            compat: fields.get_u64_le(),
+            ro_compat: fields.get_u64_le(),
+            incompat: fields.get_u64_le(),
         };
-        let cluster = ClusterId::from_bytes(fields.array().expect(IN_BLOCK));
-        let pool = PoolId::from_bytes(fields.array().expect(IN_BLOCK));
-        let geometry = PoolGeometry {
-            segment_blocks: fields.u32().expect(IN_BLOCK),
-            segments: fields.u32().expect(IN_BLOCK),
-        };
+        let cluster = ClusterId::from_bytes(get_uuid(fields));
+        let pool = PoolId::from_bytes(get_uuid(fields));
+        let geometry =
+            PoolGeometry { segment_blocks: fields.get_u32_le(), segments: fields.get_u32_le() };
         if !geometry.fits(u64::MAX) {
             return Err(DecodeSuperblockError::FieldOutOfRange("geometry"));
         }
-        let generation = fields.u64().expect(IN_BLOCK);
-        let boot_counter = fields.u64().expect(IN_BLOCK);
-        let checkpoint = fields.u64().expect(IN_BLOCK);
+        let generation = fields.get_u64_le();
+        let boot_counter = fields.get_u64_le();
+        let checkpoint = fields.get_u64_le();
         let body = decode_body(fields, block, geometry)?;
-        let lineage = &mut Reader::new(block, LINEAGE_AT);
+        let lineage = &mut &block[LINEAGE_AT..];
         let lineage = Lineage {
-            settled: lineage.u64().expect(IN_BLOCK),
-            settled_boot: lineage.u64().expect(IN_BLOCK),
-            offered: lineage.u64().expect(IN_BLOCK),
-            renewed: lineage.u64().expect(IN_BLOCK),
+            settled: lineage.get_u64_le(),
+            settled_boot: lineage.get_u64_le(),
+            offered: lineage.get_u64_le(),
+            renewed: lineage.get_u64_le(),
         };
         let starts = decode_starts(block, geometry)?;
         let level = match features.incompat & INCOMPAT_LEVEL {
             0 => Level::FIRST,
-            _ => Level::from_number(Reader::new(block, LEVEL_AT).u32().expect(IN_BLOCK)),
+            _ => Level::from_number((&block[LEVEL_AT..]).get_u32_le()),
         };
         Ok(Self {
             cluster,
@@ -251,10 +252,8 @@ impl Superblock {
     }
 }
 
-const IN_BLOCK: &str = "offset is inside the block";
-
 fn decode_shard(block: &[u8]) -> Result<Option<ShardId>, DecodeSuperblockError> {
-    match Reader::new(block, SHARD_AT).u32().expect(IN_BLOCK) {
+    match (&block[SHARD_AT..]).get_u32_le() {
         stored if stored as usize > NODE_SHARDS_MAX => {
             Err(DecodeSuperblockError::FieldOutOfRange("shard"))
         }
@@ -263,19 +262,19 @@ fn decode_shard(block: &[u8]) -> Result<Option<ShardId>, DecodeSuperblockError> 
 }
 
 fn decode_body(
-    fields: &mut Reader<'_>,
+    fields: &mut &[u8],
     block: &[u8],
     geometry: PoolGeometry,
 ) -> Result<CheckpointBody, DecodeSuperblockError> {
-    let length = fields.u64().expect(IN_BLOCK);
-    let crc = fields.u32().expect(IN_BLOCK);
-    let count = fields.u32().expect(IN_BLOCK) as usize;
+    let length = fields.get_u64_le();
+    let crc = fields.get_u32_le();
+    let count = fields.get_u32_le() as usize;
     let available = (geometry.segment_bytes() - BLOCK_SIZE as u64) * count as u64;
     if count > CHECKPOINT_SEGMENTS_MAX || length > available {
         return Err(DecodeSuperblockError::FieldOutOfRange("checkpoint length"));
     }
-    let mut list = Reader::new(block, SEGMENTS_AT);
-    let segments: Vec<_> = (0..count).map(|_| SegmentNumber(list.u32().expect(IN_BLOCK))).collect();
+    let mut list = &block[SEGMENTS_AT..];
+    let segments: Vec<_> = (0..count).map(|_| SegmentNumber(list.get_u32_le())).collect();
     if segments.iter().any(|segment| segment.0 >= geometry.segments) {
         return Err(DecodeSuperblockError::FieldOutOfRange("checkpoint segment"));
     }
@@ -286,17 +285,16 @@ fn decode_starts(
     block: &[u8],
     geometry: PoolGeometry,
 ) -> Result<[StreamStart; 3], DecodeSuperblockError> {
-    let fields = &mut Reader::new(block, POSITIONS_AT);
+    let fields = &mut &block[POSITIONS_AT..];
     let mut starts = [StreamStart::default(); 3];
     for start in &mut starts {
-        start.segment = SegmentNumber(fields.u32().expect(IN_BLOCK));
-        start.block = fields.u32().expect(IN_BLOCK);
-        start.generation = fields.u64().expect(IN_BLOCK);
-        start.segment_sequence = fields.u64().expect(IN_BLOCK);
-        start.sequence = fields.u64().expect(IN_BLOCK);
-        let next = fields.u32().expect(IN_BLOCK);
-        start.next = (next != NO_SEGMENT).then_some(SegmentNumber(next));
-        fields.skip(4).expect(IN_BLOCK);
+        start.segment = SegmentNumber(fields.get_u32_le());
+        start.block = fields.get_u32_le();
+        start.generation = fields.get_u64_le();
+        start.segment_sequence = fields.get_u64_le();
+        start.sequence = fields.get_u64_le();
+        start.next = get_next_segment(fields);
+        fields.advance(4);
         let segments = geometry.segments;
         if start.segment.0 >= segments || start.next.is_some_and(|next| next.0 >= segments) {
             return Err(DecodeSuperblockError::FieldOutOfRange("stream segment"));

@@ -4,10 +4,9 @@
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::POOL_REPLICAS_MAX;
 use ballast_block::{BLOCK_SIZE, ReplicaId};
-use bytes::Bytes;
-use thiserror::Error;
+use bytes::{Buf, BufMut, Bytes};
 
-use super::fields::{BlockProblem, Reader, Writer, check_block, seal_block};
+use super::fields::{check_block, seal_block};
 use super::geometry::VOTE_SLOTS_OFFSET;
 use crate::limits::VOTE_SLOT_BODY_BYTES_MAX;
 
@@ -54,56 +53,37 @@ pub enum SlotState {
     Damaged,
 }
 
-#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
-pub enum DecodeVoteSlotError {
-    /// Not written yet.
-    #[error("no vote slot")]
-    NotASlot,
-    /// Checksum or fields are wrong.
-    #[error("vote slot is damaged")]
-    Damaged,
-}
-
 impl VoteSlot {
     pub fn encode(&self, block: &mut [u8]) {
         assert!(block.len() == BLOCK_SIZE && self.body.len() <= VOTE_SLOT_BODY_BYTES_MAX);
         block.fill(0);
-        let mut out = Writer::new(block, 0);
-        out.u32(MAGIC);
-        out.u32(0);
-        out.u16(VERSION);
-        out.u16(self.body.len() as u16);
-        out.u16(self.slot.0);
-        out.u16(0);
-        out.u64(self.pool_tag);
-        out.u64(self.replica.0);
-        out.u64(self.op);
-        Writer::new(block, BODY_AT).bytes(&self.body);
+        let mut out = &mut *block;
+        out.put_u32_le(MAGIC);
+        out.put_u32_le(0);
+        out.put_u16_le(VERSION);
+        out.put_u16_le(self.body.len() as u16);
+        out.put_u16_le(self.slot.0);
+        out.put_u16_le(0);
+        out.put_u64_le(self.pool_tag);
+        out.put_u64_le(self.replica.0);
+        out.put_u64_le(self.op);
+        (&mut block[BODY_AT..]).put_slice(&self.body);
         seal_block(block, CRC_AT);
     }
 
-    pub fn decode(block: &[u8]) -> Result<Self, DecodeVoteSlotError> {
-        check_block(block, MAGIC, CRC_AT).map_err(|problem| match problem {
-            BlockProblem::Magic => DecodeVoteSlotError::NotASlot,
-            BlockProblem::Checksum => DecodeVoteSlotError::Damaged,
-        })?;
-        Self::decode_fields(block).ok_or(DecodeVoteSlotError::Damaged)
-    }
-
-    fn decode_fields(block: &[u8]) -> Option<Self> {
-        let fields = &mut Reader::new(block, 8);
-        if fields.u16()? != VERSION {
+    /// `None` unless the block is an intact vote slot.
+    pub fn decode(block: &[u8]) -> Option<Self> {
+        check_block(block, MAGIC, CRC_AT).ok()?;
+        let mut fields = &block[8..];
+        let (version, length) = (fields.get_u16_le(), usize::from(fields.get_u16_le()));
+        if version != VERSION || length > VOTE_SLOT_BODY_BYTES_MAX {
             return None;
         }
-        let length = usize::from(fields.u16()?);
-        let slot = SlotNumber(fields.u16()?);
-        fields.skip(2)?;
-        let pool_tag = fields.u64()?;
-        let replica = ReplicaId(fields.u64()?);
-        let op = fields.u64()?;
-        if length > VOTE_SLOT_BODY_BYTES_MAX {
-            return None;
-        }
+        let slot = SlotNumber(fields.get_u16_le());
+        fields.advance(2);
+        let pool_tag = fields.get_u64_le();
+        let replica = ReplicaId(fields.get_u64_le());
+        let op = fields.get_u64_le();
         let body = Bytes::copy_from_slice(&block[BODY_AT..BODY_AT + length]);
         Some(Self { pool_tag, slot, replica, op, body })
     }

@@ -61,7 +61,10 @@ async fn start_of<F: File>(file: &F) -> io::Result<AlignedBuf> {
 }
 
 /// The superblock there, or the remains of one.
-fn superblock(start: &[u8], offset: u64) -> Option<Result<Superblock, DecodeSuperblockError>> {
+pub(super) fn superblock(
+    start: &[u8],
+    offset: u64,
+) -> Option<Result<Superblock, DecodeSuperblockError>> {
     let block = start.get(offset as usize..)?.get(..BLOCK_SIZE)?;
     let decoded = Superblock::decode(block);
     (decoded != Err(DecodeSuperblockError::NotASuperblock)).then_some(decoded)

@@ -8,22 +8,20 @@
 use std::io;
 use std::rc::Rc;
 
-use ballast_block::buffer::BufferPool;
-use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_env::planted::PlantedBug;
 use openraft::storage::IOFlushed;
 use prost::Message;
 use thiserror::Error;
 
-use crate::entry::{self, Body, Command, WriteData};
+use crate::entry::{self, Body, WriteData};
 use crate::log::index::Slot;
 use crate::pool::turns::Work;
 use crate::pool::{CheckpointError, PoolFailure};
 use crate::replica::core::ReplicaInner;
 use crate::replica::record::{LogPointV1, VoteV1};
 use crate::replica::saved::without_payload;
-use crate::stream::{AppendError, RecordKind, SpaceClass, StreamId, StreamPosition};
+use crate::stream::{AppendError, Appended, RecordKind, SpaceClass, StreamId, StreamPosition};
 use crate::types::{Entry, EntryPayload, LogId, TypeConfig, Vote};
 
 impl ReplicaInner {
@@ -75,8 +73,7 @@ impl ReplicaInner {
         loop {
             match self.try_append_entry(&entry) {
                 Ok((slot, at)) => {
-                    self.retain(&slot);
-                    self.log_mut().push(slot);
+                    self.push_entry(slot);
                     return Ok(at);
                 }
                 Err(AppendError::PoolFailed(failed)) => return Err(failed.into()),
@@ -99,22 +96,13 @@ impl ReplicaInner {
                 )
             }
         };
-        let (class, kind) = (space_class(entry), RecordKind::Entry);
-        let appended = match (&entry.payload, &payload) {
-            (EntryPayload::Normal(Command { body: Body::Write { crcs, .. }, .. }), _) => {
-                self.append(class, kind, &header, payload.clone(), crcs)?
-            }
-            (_, Some(bytes)) => {
-                let crcs: Vec<u32> = block_crcs(bytes).collect();
-                self.append(class, kind, &header, payload.clone(), &crcs)?
-            }
-            (_, None) => self.append(class, kind, &header, None, &[])?,
-        };
+        // The stream computes the checksums of any other payload than a write's.
+        let crcs = entry::write_of(entry).map_or(&[][..], |(_, crcs)| &crcs[..]);
+        let appended =
+            self.append(space_class(entry), RecordKind::Entry, &header, payload.clone(), crcs)?;
         let blocks = payload.as_ref().map_or(0, |bytes| bytes.len() / BLOCK_SIZE);
         if let Some(bytes) = payload.filter(|_| !self.follows_another()) {
-            // The cache keeps the whole buffer, not only the bytes that are used.
-            let charge = BufferPool::capacity_of(bytes.len());
-            self.shared.cache.borrow_mut().put(self.shared.key_of(appended.place), bytes, charge);
+            self.shared.cache_payload(appended.place, bytes);
         }
         let slot = Slot {
             entry: without_payload(entry.clone()),
@@ -129,7 +117,7 @@ impl ReplicaInner {
     /// Whether the last vote went to another replica. A follower sends its entries to nobody, so it
     /// caches none, and the next frame lands in a buffer that the processor still has at hand.
     fn follows_another(&self) -> bool {
-        let vote = self.log().vote();
+        let vote = self.log().vote;
         vote.is_some_and(|vote| vote.leader_id.voted_for != self.descriptor.replica.0)
     }
 
@@ -139,26 +127,23 @@ impl ReplicaInner {
         if !self.records.has_unsaved_hint() {
             return;
         }
-        let body = LogPointV1::of(self.log().committed()).encode_to_vec();
+        let body = LogPointV1::of(self.log().committed).encode_to_vec();
         let kind = RecordKind::Committed;
         if self.append(SpaceClass::Normal, kind, &body, None, &[]).is_ok() {
             self.records.note_hint_saved();
         }
     }
 
-    /// Records that the replica is no longer suspect. Running out of space is harmless here: the
-    /// next checkpoint records it too.
-    pub fn append_cleared(&self) {
-        let point = LogPointV1::of(self.log().committed());
-        let body = LogPointV1 { cleared: true, ..point }.encode_to_vec();
-        let _ = self.append(SpaceClass::Control, RecordKind::Committed, &body, None, &[]);
+    /// Queues a commit hint that also carries the other fields of `marks`.
+    pub fn append_hint(&self, marks: LogPointV1) -> Result<Appended, AppendError> {
+        let body = LogPointV1 { id: self.log().committed.map(Into::into), ..marks }.encode_to_vec();
+        self.append(SpaceClass::Control, RecordKind::Committed, &body, None, &[])
     }
 
     /// The log up to `last` is durable, unless it was truncated since.
     pub fn note_durable(&self, last: LogId) {
         let log = self.log();
-        let still_there = log.get(last.index).is_some_and(|slot| slot.entry.log_id == last);
-        if still_there || log.purged() >= Some(last) {
+        if log.find(last).is_some() || log.purged() >= Some(last) {
             self.records.note_durable(Some(last));
             self.check();
         }
@@ -167,15 +152,14 @@ impl ReplicaInner {
     /// Persists both copies of the vote.
     pub async fn save_vote(&self, vote: &Vote) -> Result<(), PoolFailure> {
         self.alive()?;
-        let before = self.log().vote().map(|before| before.leader_id.term);
+        let before = self.log().vote.map(|before| before.leader_id.term);
         assert!(before <= Some(vote.leader_id.term), "the term goes back from {before:?}: {vote}");
         let body = VoteV1::from(vote).encode_to_vec();
-        let kind = RecordKind::Vote;
-        let appended = self.append_or_wait(SpaceClass::Control, kind, &body, None, &[]).await?;
+        let at = self.append_control(RecordKind::Vote, &body).await?;
         let op = self.records.last_op();
-        self.log_mut().set_vote(*vote);
+        self.log_mut().vote = Some(*vote);
         let streams = &self.shared.streams;
-        let record = streams.durable(StreamId::Hot, appended.at);
+        let record = streams.durable(StreamId::Hot, at);
         let slot =
             streams.write_vote_slot(self.vote_slot, self.descriptor.replica, op, body.into());
         if self.records.durable().is_none() {
@@ -188,21 +172,11 @@ impl ReplicaInner {
         record.and(slot).map_err(PoolFailure::from)
     }
 
-    /// Waits until the current log is durable. Returns whether the log has any entry, purged or
-    /// not.
-    pub async fn settle_log(&self) -> Result<bool, PoolFailure> {
-        self.alive()?;
-        let streams = &self.shared.streams;
-        streams.durable(StreamId::Hot, streams.position(StreamId::Hot)).await?;
-        let log = self.log();
-        Ok(log.last().is_some() || log.purged().is_some())
-    }
-
     /// Voids the entries after `last`.
     pub async fn truncate_after(&self, last: Option<LogId>) -> Result<(), PoolFailure> {
         self.alive()?;
         let body = LogPointV1::of(last).encode_to_vec();
-        self.append_or_wait(SpaceClass::Control, RecordKind::Truncate, &body, None, &[]).await?;
+        self.append_control(RecordKind::Truncate, &body).await?;
         self.truncate_index(last);
         self.check();
         Ok(())
@@ -223,11 +197,11 @@ impl ReplicaInner {
     pub async fn purge(&self, upto: LogId) -> Result<(), PurgeError> {
         self.alive()?;
         let applied = self.applied.id();
-        if self.checkpointed.applied() < applied.min(Some(upto)) {
+        if self.checkpointed().applied < applied.min(Some(upto)) {
             self.shared.checkpoint().await?;
         }
         let body = LogPointV1::of(Some(upto)).encode_to_vec();
-        self.append_or_wait(SpaceClass::Control, RecordKind::Purge, &body, None, &[]).await?;
+        self.append_control(RecordKind::Purge, &body).await?;
         self.purge_index(upto);
         self.check();
         Ok(())
@@ -244,13 +218,20 @@ impl ReplicaInner {
         self.release(&removed[applied_ones..], true);
     }
 
+    /// Empties the index. Purges the applied entries instead of voiding them: their payload belongs
+    /// to the map.
+    pub fn clear_index(&self) {
+        if let Some(applied) = self.applied.id() {
+            self.purge_index(applied);
+        }
+        let purged = self.log().purged();
+        self.truncate_index(purged);
+    }
+
     /// Whether the log may be written.
     pub fn alive(&self) -> Result<(), PoolFailure> {
         self.shared.check()?;
-        match self.is_dropped() {
-            true => Err(PoolFailure::ReplicaDropped(self.descriptor.replica)),
-            false => Ok(()),
-        }
+        (!self.is_dropped()).ok_or(PoolFailure::ReplicaDropped(self.descriptor.replica))
     }
 }
 

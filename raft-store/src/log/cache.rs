@@ -28,7 +28,7 @@ struct Cached {
 }
 
 /// Payload by place, bounded in bytes.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct PayloadCache {
     by_key: BTreeMap<PayloadKey, Cached>,
     /// The order of eviction. New payloads join at the back.
@@ -44,14 +44,7 @@ pub(crate) struct PayloadCache {
 
 impl PayloadCache {
     pub fn new(limit: usize) -> Self {
-        Self {
-            by_key: BTreeMap::new(),
-            order: VecDeque::new(),
-            bytes: 0,
-            limit,
-            refused: Vec::new(),
-            offered: 0,
-        }
+        Self { limit, ..Self::default() }
     }
 
     pub fn bytes(&self) -> usize {

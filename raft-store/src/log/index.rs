@@ -5,15 +5,15 @@
 //! there, and takes some 300 bytes here.
 
 use std::collections::VecDeque;
-use std::ops::RangeInclusive;
+use std::ops::{RangeBounds, RangeInclusive};
 use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_extent_map::Place;
 
-use crate::entry::{Body, Command, Targets};
+use crate::entry::{Targets, write_of};
 use crate::limits::TERMS_KEPT_MAX;
-use crate::types::{Entry, EntryPayload, LogId, Vote, term_of};
+use crate::types::{Entry, LogId, Vote, term_of};
 
 /// The terms that a log retains. Votes and append streams carry some 35 bytes for each.
 const TERMS_RETAINED_MAX: usize = 8 * TERMS_KEPT_MAX;
@@ -40,20 +40,12 @@ impl Slot {
     }
 
     pub fn is_write(&self) -> bool {
-        matches!(
-            &self.entry.payload,
-            EntryPayload::Normal(Command { body: Body::Write { .. }, .. })
-        )
+        self.write().is_some()
     }
 
     /// The blocks and checksums of a write.
-    pub fn write(&self) -> Option<(Targets, Rc<[u32]>)> {
-        match &self.entry.payload {
-            EntryPayload::Normal(Command { body: Body::Write { targets, crcs, .. }, .. }) => {
-                Some((targets.clone(), crcs.clone()))
-            }
-            _ => None,
-        }
+    pub fn write(&self) -> Option<(&Targets, &Rc<[u32]>)> {
+        write_of(&self.entry)
     }
 }
 
@@ -63,8 +55,9 @@ pub(crate) struct LogIndex {
     slots: VecDeque<Slot>,
     bytes: u64,
     purged: Option<LogId>,
-    committed: Option<LogId>,
-    vote: Option<Vote>,
+    /// A hint: known to be committed.
+    pub committed: Option<LogId>,
+    pub vote: Option<Vote>,
 }
 
 impl LogIndex {
@@ -73,30 +66,13 @@ impl LogIndex {
         (self.vote, self.purged, self.committed) = (vote, purged, committed);
     }
 
-    pub fn vote(&self) -> Option<Vote> {
-        self.vote
-    }
-
     /// The term of the vote; 0 before the first.
     pub fn term(&self) -> u64 {
         self.vote.map_or(0, |vote| vote.leader_id.term)
     }
 
-    pub fn set_vote(&mut self, vote: Vote) {
-        self.vote = Some(vote);
-    }
-
     pub fn purged(&self) -> Option<LogId> {
         self.purged
-    }
-
-    /// A hint: known to be committed.
-    pub fn committed(&self) -> Option<LogId> {
-        self.committed
-    }
-
-    pub fn set_committed(&mut self, committed: Option<LogId>) {
-        self.committed = committed;
     }
 
     pub fn raise_committed(&mut self, committed: LogId) {
@@ -164,38 +140,45 @@ impl LogIndex {
         self.slots.get_mut(offset)
     }
 
+    /// Exactly this entry, if it is retained.
+    pub fn find(&self, id: LogId) -> Option<&Slot> {
+        self.get(id.index).filter(|slot| slot.entry.log_id == id)
+    }
+
+    pub fn find_mut(&mut self, id: LogId) -> Option<&mut Slot> {
+        self.get_mut(id.index).filter(|slot| slot.entry.log_id == id)
+    }
+
+    /// The retained entry before `id`, or else where the log was purged up to.
+    pub fn before(&self, id: LogId) -> Option<LogId> {
+        let before = id.index.checked_sub(1).and_then(|index| self.get(index));
+        before.map(|slot| slot.entry.log_id).or(self.purged)
+    }
+
+    /// How many retained entries have a lower index.
+    fn count_below(&self, index: u64) -> usize {
+        let count = index.saturating_sub(self.first_index().unwrap_or(0));
+        usize::try_from(count).unwrap_or(usize::MAX).min(self.slots.len())
+    }
+
     /// The retained entries in `start..end`.
     pub fn range(&self, start: u64, end: u64) -> impl Iterator<Item = &Slot> {
-        let first = self.first_index().unwrap_or(0);
-        let to_offset = |index: u64| {
-            usize::try_from(index.saturating_sub(first))
-                .map_or(self.slots.len(), |offset| offset.min(self.slots.len()))
-        };
-        let (from, to) = (to_offset(start), to_offset(end.max(start)));
-        self.slots.range(from..to)
+        self.slots.range(self.count_below(start)..self.count_below(end.max(start)))
     }
 
     /// Removes the entries after `last` and returns them.
     pub fn truncate_after(&mut self, last: Option<LogId>) -> Vec<Slot> {
-        let keep = match (last, self.first_index()) {
-            (Some(last), Some(first)) => (last.index + 1).saturating_sub(first),
-            _ => 0,
-        };
-        let keep = usize::try_from(keep).unwrap_or(usize::MAX).min(self.slots.len());
-        let removed: Vec<Slot> = self.slots.drain(keep..).collect();
-        self.bytes -= removed.iter().map(Slot::charge).sum::<u64>();
-        removed
+        self.remove(last.map_or(0, |last| self.count_below(last.index + 1))..)
     }
 
     /// Removes the entries up to `upto`, inclusive, and returns them.
     pub fn purge(&mut self, upto: LogId) -> Vec<Slot> {
         self.purged = self.purged.max(Some(upto));
-        let gone = match self.first_index() {
-            Some(first) => (upto.index + 1).saturating_sub(first),
-            None => 0,
-        };
-        let gone = usize::try_from(gone).unwrap_or(usize::MAX).min(self.slots.len());
-        let removed: Vec<Slot> = self.slots.drain(..gone).collect();
+        self.remove(..self.count_below(upto.index + 1))
+    }
+
+    fn remove(&mut self, offsets: impl RangeBounds<usize>) -> Vec<Slot> {
+        let removed: Vec<Slot> = self.slots.drain(offsets).collect();
         self.bytes -= removed.iter().map(Slot::charge).sum::<u64>();
         removed
     }
@@ -236,29 +219,18 @@ impl LogIndex {
         while offset < end {
             let leader = self.slots[offset].entry.log_id.leader_id;
             // Leaders only grow along the log.
-            offset += partition(end - offset, |nth| {
-                self.slots[offset + nth].entry.log_id.leader_id == leader
-            });
+            let is_not_later = |slot: &Slot| slot.entry.log_id.leader_id <= leader;
+            offset = self.slots.partition_point(is_not_later).min(end);
             keys.push(self.slots[offset - 1].entry.log_id);
         }
         keys
     }
 }
 
-/// Counts how many of `len` items satisfy `matches`. All matching items must come first.
-fn partition(len: usize, matches: impl Fn(usize) -> bool) -> usize {
-    let (mut low, mut high) = (0, len);
-    while low < high {
-        let middle = low + (high - low) / 2;
-        if matches(middle) { low = middle + 1 } else { high = middle }
-    }
-    low
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::log_id;
+    use crate::types::{EntryPayload, log_id};
 
     fn index_of(ids: &[(u64, u64)]) -> LogIndex {
         let mut index = LogIndex::default();

@@ -5,29 +5,78 @@
 //! **apply-before-flush**); write what the maps changed; write the body and the superblocks; only
 //! then are segments freed (hazard **segment-reuse**). Not on the path of a write.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use ballast_block::{Feature, ReplicaId};
+use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::FrozenMap;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::pool::shared::{Shared, count};
+use crate::limits::KEEPER_PERIOD;
+use crate::pool::shared::Shared;
 use crate::pool::{CheckpointError, PoolFailure};
 use crate::replica::core::{Map, ReplicaInner};
+use crate::replica::excerpts;
+use crate::replica::parts::Checkpointed;
 use crate::replica::record::{DescriptorV1, MembershipV1, SnapshotV1};
 use crate::replica::saved::{LeaksV1, PoolV1, ReplicaV1, ResyncV1, SuspectV1, pack};
 use crate::replica::shelved::ShelfV1;
-use crate::replica::{Snapshots, excerpts};
-use crate::types::{LogId, StoredMembership};
+
+/// Why a checkpoint is wanted before the log asks for one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reason {
+    /// Recovery found suspects. The next would find them suspect again, even if they caught up.
+    Suspects,
+    /// Recovery replayed records. One more damaged block could lead the next to another result.
+    Replayed,
+    /// A block was repaired. A crash would bring the damage back.
+    Repaired,
+}
+
+/// The checkpoints that were asked of the keeper, and are not made yet.
+#[derive(Default)]
+pub(crate) struct Requests {
+    due_at: Cell<Option<Instant>>,
+    has_suspects: Cell<bool>,
+}
+
+impl Requests {
+    pub fn add(&self, reason: Reason, now: Instant) {
+        let at = match reason {
+            Reason::Suspects | Reason::Replayed => now,
+            // Damage comes in bursts, so the repairs of one period share a checkpoint.
+            Reason::Repaired => now.after(KEEPER_PERIOD),
+        };
+        self.due_at.set(Some(self.due_at.get().map_or(at, |due| due.min(at))));
+        self.has_suspects.set(self.has_suspects.get() || reason == Reason::Suspects);
+    }
+
+    pub fn is_due(&self, now: Instant) -> bool {
+        self.has_suspects.get() || self.due_at.get().is_some_and(|at| now >= at)
+    }
+
+    /// Whether a restart would find the suspects of the last recovery again.
+    pub fn has_suspects(&self) -> bool {
+        self.has_suspects.get()
+    }
+
+    /// A checkpoint has frozen the pool: later requests need another.
+    fn note_frozen(&self) {
+        self.due_at.set(None);
+    }
+
+    fn note_durable(&self) {
+        self.has_suspects.set(false);
+    }
+}
 
 /// A replica as it was at the freeze.
 struct Frozen {
     replica: Rc<ReplicaInner>,
-    applied: Option<LogId>,
-    membership: StoredMembership,
-    snapshots: Rc<Snapshots>,
+    covered: Checkpointed,
     saved: ReplicaV1,
     map: Rc<Map>,
     frozen: FrozenMap,
@@ -54,10 +103,8 @@ impl Shared {
         // Wait for everything that the frozen maps point at: entries and moved blocks.
         self.streams.frozen_durable(&streams).await.map_err(PoolFailure::from)?;
         let mut replicas = Vec::with_capacity(frozen.len());
-        let mut covered = Vec::with_capacity(frozen.len());
-        for one in frozen {
-            let Frozen { replica, applied, membership, snapshots, mut saved, map, frozen, resync } =
-                one;
+        let mut all_covered = Vec::with_capacity(frozen.len());
+        for Frozen { replica, covered, mut saved, map, frozen, resync } in frozen {
             let id = replica.descriptor.replica;
             let root = self.write_map(id, &map, frozen).await?;
             // A map that is not loaded keeps the root that it had.
@@ -68,16 +115,16 @@ impl Shared {
                 saved.map = self.write_map(id, &map, frozen).await?;
             }
             replicas.push(saved);
-            covered.push((replica, applied, membership, snapshots));
+            all_covered.push((replica, covered));
         }
         let body = PoolV1 { replicas, ..pool }.encode_to_vec();
-        self.streams.commit_checkpoint(streams, vec![body.into()]).await?;
-        for (replica, applied, membership, snapshots) in covered {
-            replica.checkpointed.set(applied, membership, snapshots);
+        self.streams.commit_checkpoint(streams, body.into()).await?;
+        for (replica, covered) in all_covered {
+            replica.set_checkpointed(covered);
             replica.check();
         }
         self.requests.note_durable();
-        count(&self.counters.checkpoints, 1);
+        self.counters.borrow_mut().checkpoints += 1;
         self.freed.notify_waiters();
         self.purge.notify_one();
         Ok(())
@@ -122,7 +169,7 @@ impl ReplicaInner {
     /// Captures everything a checkpoint keeps of the replica. No await, no I/O.
     fn freeze(self: Rc<Self>) -> Frozen {
         let log = self.log();
-        let (covered, membership) = (self.applied.id(), self.applied.membership());
+        let (applied, membership) = (self.applied.id(), self.applied.membership());
         let state = self.applied.state();
         let mut entries = Vec::new();
         log.slots().for_each(|slot| pack(slot, &mut entries));
@@ -133,21 +180,19 @@ impl ReplicaInner {
         let mut saved = ReplicaV1 {
             descriptor: Some(DescriptorV1::new(&self.descriptor, self.vote_slot)),
             op: self.records.last_op(),
-            vote: log.vote().as_ref().map(Into::into),
+            vote: log.vote.as_ref().map(Into::into),
             purged: log.purged().map(Into::into),
-            committed: log.committed().map(Into::into),
-            applied: covered.map(Into::into),
+            committed: log.committed.map(Into::into),
+            applied: applied.map(Into::into),
             membership: Some(MembershipV1::new(&membership)),
             state,
             sequence: self.applied.sequence().0,
             suspect,
             entries: entries.into(),
             map: Bytes::new(),
-            resync: resync.as_ref().map(|resync| {
-                match self.shared.streams.env().is_planted(PlantedBug::InstallAnew) {
-                    true => ResyncV1 { moved: Some(0), ..resync.saved() },
-                    false => resync.saved(),
-                }
+            resync: resync.as_ref().map(|resync| match self.is_planted(PlantedBug::InstallAnew) {
+                true => ResyncV1 { moved: Some(0), ..resync.saved() },
+                false => resync.saved(),
             }),
             resyncs: self.resync.begun(),
             resynced_upto: self.resync.in_place_upto().map_or(0, |upto| upto.0),
@@ -176,15 +221,7 @@ impl ReplicaInner {
         let frozen = map.freeze();
         let resync = resync.map(|resync| (resync.map.clone(), resync.map.freeze()));
         drop(log);
-        Frozen {
-            replica: self,
-            applied: covered,
-            membership,
-            snapshots,
-            saved,
-            map,
-            frozen,
-            resync,
-        }
+        let covered = Checkpointed { applied, membership, snapshots };
+        Frozen { replica: self, covered, saved, map, frozen, resync }
     }
 }

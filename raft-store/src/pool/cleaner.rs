@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::TRANSFER_BLOCKS_MAX;
-use ballast_block::{AlignedBuf, Payload, ReplicaId, Sequence};
+use ballast_block::{Payload, ReplicaId, Sequence};
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::{MapError, Move, Place};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use prost::Message;
 use crate::entry::{self, Body, Command, WriteData};
 use crate::format::batch::{Batch, BatchRecord};
 use crate::limits::CLEANER_PENDING_BYTES_MAX;
-use crate::pool::shared::{Shared, count};
+use crate::pool::shared::Shared;
 use crate::pool::walk::Walk;
 use crate::pool::{CheckpointError, PoolFailure};
 use crate::replica::DamagedBlock;
@@ -148,10 +148,7 @@ impl Shared {
     /// agree, or the fault may be in the transfer. A block that can't be read keeps its segment,
     /// also on a full pool: it may be the last copy, and the disk may recover.
     async fn read_damaged(&self, place: Place) -> Option<Bytes> {
-        let read = async || {
-            let buffer = self.streams.buffers().get(BLOCK_SIZE);
-            self.streams.read_blocks(place, 1, buffer).await.ok().map(AlignedBuf::freeze)
-        };
+        let read = async || self.streams.read_blocks(place, 1).await.ok();
         match (read().await, read().await) {
             (Some(first), Some(second)) if first == second => Some(first),
             _ => None,
@@ -280,7 +277,7 @@ impl ReplicaInner {
             return Ok((blocks, None));
         };
         if !bad.is_empty() {
-            count(&self.shared.counters.damaged_blocks, bad.len() as u64);
+            self.shared.counters.borrow_mut().damaged_blocks += bad.len() as u64;
             self.note_damaged(&owner, block, crcs, &bad);
             tracing::error!(replica = %self.descriptor.replica, %from, block, count = bad.len(),
                 "the cleaner found damaged blocks");
@@ -325,7 +322,7 @@ impl ReplicaInner {
             segments.mark_dead(from, 1);
             moved += BLOCK_SIZE as u64;
         }
-        count(&self.shared.counters.cleaner_bytes_moved, moved);
+        self.shared.counters.borrow_mut().cleaner_bytes_moved += moved;
         self.note_delta();
         Ok(true)
     }

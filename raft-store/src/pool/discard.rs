@@ -7,7 +7,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::limits::{DISCARD_BYTES_PER_SECOND, KEEPER_PERIOD_MS};
+use crate::limits::{DISCARD_BYTES_PER_SECOND, KEEPER_PERIOD};
 use crate::pool::budget::Pressure;
 use crate::pool::shared::Shared;
 
@@ -18,12 +18,12 @@ pub(crate) async fn discard(shared: Rc<Shared>) {
     let env = shared.streams.env().clone();
     let segments = shared.streams.segments().clone();
     let part = segments.geometry().segment_bytes() as f64 / DISCARD_BYTES_PER_SECOND as f64;
-    let (pause, idle) = (Duration::from_secs_f64(part), Duration::from_millis(KEEPER_PERIOD_MS));
+    let pause = Duration::from_secs_f64(part);
     while shared.check().is_ok() {
         // Under more pressure, every free segment is rewritten soon anyway.
         let has_time = shared.pressure() <= Pressure::Low;
         let Some(segment) = has_time.then(|| segments.take_stale()).flatten() else {
-            env.sleep(idle).await;
+            env.sleep(KEEPER_PERIOD).await;
             continue;
         };
         let discarded = shared.streams.discard_segment(segment).await;

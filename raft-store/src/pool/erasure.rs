@@ -17,15 +17,13 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use crate::format::SegmentNumber;
-use crate::limits::{KEEPER_PERIOD_MS, PREWRITE_STEP_BYTES, PRUNE_PAUSE_MS};
+use crate::limits::{KEEPER_PERIOD, PREWRITE_STEP_BYTES, PRUNE_PAUSE_MS};
 use crate::pool::keeper::Stuck;
 use crate::pool::shared::Shared;
 use crate::pool::{CheckpointError, Pool, PoolFailure};
 use crate::replica::saved::ErasureV1;
 use crate::replica::{Replica, unloaded};
 use crate::stream::{SpaceClass, StreamId};
-
-const PERIOD: Duration = Duration::from_millis(KEEPER_PERIOD_MS);
 
 /// While hosts use a pool, an erasure takes one part in this many of the time.
 const ERASE_TIME_ONE_IN: u32 = 4;
@@ -169,13 +167,13 @@ pub(crate) async fn erase(shared: Rc<Shared>) {
         }
         // Purges and repairs take time, and each round costs a checkpoint.
         let idle_rounds = eraser.idle_rounds.replace(eraser.idle_rounds.get().saturating_add(1));
-        let pause = (PERIOD / 8) * ((1 << idle_rounds.min(16)) - 1);
+        let pause = (KEEPER_PERIOD / 8) * ((1 << idle_rounds.min(16)) - 1);
         env.sleep(pause.min(Duration::from_secs(ERASE_RETRY_SECONDS_MAX))).await;
         let round = async {
             eraser.wants_round.set(true);
             shared.work.notify_one();
             while eraser.wants_round() && shared.check().is_ok() {
-                timeout(env, PERIOD, eraser.round_ended.notified()).await;
+                timeout(env, KEEPER_PERIOD, eraser.round_ended.notified()).await;
             }
         };
         yielding_to_hosts(&shared, round).await;

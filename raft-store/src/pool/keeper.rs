@@ -14,13 +14,13 @@ use std::time::Duration;
 use ballast_env::clock::Instant;
 
 use crate::format::SegmentNumber;
-use crate::limits::{CLEANER_STUCK_SECONDS, KEEPER_PERIOD_MS, PRUNE_PAUSE_MS};
+use crate::limits::{CLEANER_STUCK_SECONDS, KEEPER_PERIOD, PRUNE_PAUSE_MS};
 use crate::pool::CheckpointError;
 use crate::pool::budget::Pressure;
 use crate::pool::chores::{Chore, Situation, chores};
 use crate::pool::cleaner::{Cleaned, map_failed};
 use crate::pool::map_io::blocks_of;
-use crate::pool::shared::{Shared, count};
+use crate::pool::shared::Shared;
 use crate::replica::core::ReplicaInner;
 use crate::replica::held;
 use crate::segment::Victim;
@@ -43,11 +43,12 @@ pub(crate) async fn keep(shared: Rc<Shared>) {
             Ok(false) => {}
             Err(error) => tracing::error!(%error, "pool housekeeping failed"),
         }
-        let pause_ms = if shared.prune_some().await { PRUNE_PAUSE_MS } else { KEEPER_PERIOD_MS };
+        let has_pruned = shared.prune_some().await;
+        let pause = if has_pruned { Duration::from_millis(PRUNE_PAUSE_MS) } else { KEEPER_PERIOD };
         tokio::select! {
             biased;
             () = shared.work.notified() => {}
-            () = env.sleep(Duration::from_millis(pause_ms)) => {}
+            () = env.sleep(pause) => {}
         }
     }
 }
@@ -131,7 +132,7 @@ impl Shared {
 
     async fn settle(&self) {
         self.unpruned.set(false);
-        if let Err(error) = self.merge_all(0).await {
+        if let Err(error) = self.merge_all().await {
             tracing::error!(%error, "cannot merge an extent map; its dead blocks stay allocated");
         }
     }
@@ -200,7 +201,7 @@ impl Shared {
                 Ok(Cleaned::Empty) => {
                     emptied = true;
                     stuck.remove(&segment);
-                    count(&self.counters.cleaner_segments, 1);
+                    self.counters.borrow_mut().cleaner_segments += 1;
                 }
                 Ok(Cleaned::Stuck) | Err(CheckpointError::Map { .. }) => {
                     self.note_stuck(stuck, victim)
@@ -287,11 +288,11 @@ impl Shared {
         false
     }
 
-    /// Merges every map down to `target` bytes. A failure in one map does not stop the others.
-    pub async fn merge_all(&self, target: usize) -> Result<(), CheckpointError> {
+    /// Merges every map completely. A failure in one map does not stop the others.
+    pub async fn merge_all(&self) -> Result<(), CheckpointError> {
         let mut outcome = Ok(());
         for replica in self.all() {
-            outcome = outcome.and(replica.merge(|_| target).await);
+            outcome = outcome.and(replica.merge(|_| 0).await);
         }
         outcome
     }
@@ -306,17 +307,11 @@ impl ReplicaInner {
         target: impl Fn(usize) -> usize,
     ) -> Result<(), CheckpointError> {
         let before = self.map().mergeable_bytes();
-        let mut merged = self.map().merge(target(before)).await;
-        if let Err(error) = &merged {
-            self.note_map_damage(error);
-        }
-        let resync = self.resync.current();
-        if let Some(resync) = resync {
+        let merged = self.map().merge(target(before)).await;
+        let mut merged = merged.inspect_err(|error| self.note_map_damage(error));
+        if let Some(resync) = self.resync.current() {
             let aside = resync.map.merge(target(resync.map.delta_bytes())).await;
-            if let Err(error) = &aside {
-                self.note_resync_damage(&resync, error);
-            }
-            merged = merged.and(aside);
+            merged = merged.and(aside.inspect_err(|error| self.note_resync_damage(&resync, error)));
         }
         self.note_merged(before);
         merged.map_err(|error| map_failed(self.descriptor.replica, &error))?;

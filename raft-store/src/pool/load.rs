@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
-use ballast_block::{BLOCK_SIZE, Feature, ReplicaId, Sequence};
-use ballast_extent_map::{ExtentMap, Place};
+use ballast_block::{Feature, ReplicaId, Sequence};
+use ballast_extent_map::ExtentMap;
 use bytes::Bytes;
 use prost::Message;
 
@@ -11,10 +11,11 @@ use crate::entry::DecodeEntryError;
 use crate::log::index::Slot;
 use crate::pool::OpenPoolError;
 use crate::pool::recovering::{Recoveries, Recovering};
-use crate::pool::shared::{Shared, count};
+use crate::pool::shared::Shared;
 use crate::replica::Hidden;
 use crate::replica::core::ReplicaInner;
 use crate::replica::lost::{OnIoError, empty_map, load_map};
+use crate::replica::parts::Checkpointed;
 use crate::replica::record::{DescriptorV1, SnapshotV1};
 use crate::replica::saved::{Packed, PoolV1, ReplicaV1, ResyncV1, unpack};
 use crate::replica::staged::ResyncState;
@@ -84,7 +85,8 @@ async fn load_replica(shared: &Rc<Shared>, saved: ReplicaV1) -> Result<Recoverin
     replica.snapshots.recall(snapshots, held);
     replica.excerpts.recall(&saved.excerpts);
     let applied = saved.applied.map(Into::into);
-    replica.checkpointed.set(applied, membership.clone(), replica.snapshots.all());
+    let snapshots = replica.snapshots.all();
+    replica.set_checkpointed(Checkpointed { applied, membership: membership.clone(), snapshots });
     replica.applied.restore(applied, Sequence(saved.sequence), membership, saved.state);
     replica.drop_unnamed();
     if let Some(resync) = saved.resync {
@@ -105,7 +107,7 @@ async fn load_resync(shared: &Shared, replica: &ReplicaInner, saved: ResyncV1) -
     map.map(|map| ResyncState::recall(&saved, map)).unwrap_or_else(|error| {
         tracing::error!(replica = %replica.descriptor.replica, %error,
             "changes of a resync are lost");
-        count(&shared.counters.damaged_pages, 1);
+        shared.counters.borrow_mut().damaged_pages += 1;
         let resync = ResyncState::recall(&saved, ExtentMap::new(io, &shared.pages));
         resync.note_damaged();
         resync
@@ -128,8 +130,7 @@ async fn load_log(
         match replica.unpacked(packed).await {
             Ok(slot) => {
                 one.note_read(&slot.entry);
-                replica.retain(&slot);
-                replica.log_mut().push(slot);
+                replica.push_entry(slot);
             }
             // The entry's effect is already in the checkpoint's state.
             Err(Unread::Payload(problem)) if Some(id) <= replica.applied.id() => {
@@ -154,8 +155,7 @@ async fn load_log(
         last = packed.id().ok();
         if let Ok(slot) = replica.unpacked(packed).await {
             one.note_read(&slot.entry);
-            replica.retain(&slot);
-            replica.release(&[slot], true);
+            replica.discard_entry(slot);
         }
     }
     Ok(last)
@@ -166,8 +166,8 @@ impl ReplicaInner {
     pub(super) async fn unpacked(&self, packed: Packed) -> Result<Slot, Unread> {
         let payload = match packed.needs_payload() {
             true => {
-                let read = self.whole_payload(packed.place, packed.blocks).await;
-                Some(read.map_err(Unread::Payload)?)
+                let read = self.shared.streams.read_blocks(packed.place, packed.blocks).await;
+                Some(read.map_err(|error| Unread::Payload(error.to_string()))?)
             }
             false => None,
         };
@@ -175,11 +175,5 @@ impl ReplicaInner {
             DecodeEntryError::PayloadMismatch => Unread::Payload(error.to_string()),
             error => Unread::Entry(error),
         })
-    }
-
-    pub(super) async fn whole_payload(&self, place: Place, blocks: u32) -> Result<Bytes, String> {
-        let buffer = self.shared.streams.buffers().get(blocks as usize * BLOCK_SIZE);
-        let read = self.shared.streams.read_blocks(place, blocks, buffer).await;
-        Ok(read.map_err(|error| error.to_string())?.freeze())
     }
 }

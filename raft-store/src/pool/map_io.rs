@@ -110,11 +110,9 @@ impl PageIo for MapIo {
     async fn read_page(&self, at: PageAddress) -> Result<Bytes, PageIoError> {
         let (place, blocks) = blocks_of(at);
         let within = (at.offset % BLOCK_SIZE_U64) as usize;
-        let buffer = self.streams.buffers().get(blocks as usize * BLOCK_SIZE);
-        match self.streams.read_blocks(place, blocks, buffer).await {
-            Ok(buffer) => Ok(buffer.freeze().slice(within..within + at.length as usize)),
-            Err(error) => Err(PageIoError(error.to_string())),
-        }
+        let read = self.streams.read_blocks(place, blocks).await;
+        let bytes = read.map_err(|error| PageIoError(error.to_string()))?;
+        Ok(bytes.slice(within..within + at.length as usize))
     }
 }
 

@@ -5,7 +5,7 @@
 //! [`crate::log::Log`] is step 5, [`crate::replica::Replica`] step 7.
 
 pub mod budget;
-mod checkpoint;
+pub(crate) mod checkpoint;
 mod chores;
 pub(crate) mod cleaner;
 mod discard;
@@ -21,7 +21,6 @@ pub(crate) mod reclaim;
 mod recovering;
 mod relink;
 mod replay;
-pub(crate) mod requests;
 pub(crate) mod shared;
 pub mod turns;
 mod types;
@@ -57,7 +56,7 @@ use crate::replica::Replica;
 use crate::replica::core::ReplicaInner;
 use crate::replica::record::DescriptorV1;
 use crate::segment::SegmentTable;
-use crate::stream::{PoolFailed, RecordKind, SpaceClass, StreamId, Symptoms};
+use crate::stream::{PoolFailed, RecordKind, StreamId, Symptoms};
 use shared::Shared;
 use unused_maps::Owns;
 
@@ -66,14 +65,9 @@ const READ_AHEAD_ONE_IN: usize = 4;
 
 /// An open pool. A cheap handle: clones share everything and stay on one thread. Dropping the last
 /// handle stops the pool as if by a crash, so call [`Pool::close`] first.
+#[derive(Clone)]
 pub struct Pool {
     inner: Rc<PoolInner>,
-}
-
-impl Clone for Pool {
-    fn clone(&self) -> Self {
-        Self { inner: self.inner.clone() }
-    }
 }
 
 struct PoolInner {
@@ -239,9 +233,8 @@ impl Pool {
         let replica = Rc::new(ReplicaInner::empty(shared.clone(), descriptor, slot));
         // Register it now, so that no other call takes the id or the slot while this one waits.
         shared.replicas.borrow_mut().insert(id, replica.clone());
-        let (class, kind) = (SpaceClass::Control, RecordKind::CreateReplica);
-        let appended = replica.append_or_wait(class, kind, &body, None, &[]).await?;
-        shared.streams.durable(StreamId::Hot, appended.at).await.map_err(PoolFailure::from)?;
+        let at = replica.append_control(RecordKind::CreateReplica, &body).await?;
+        shared.durable(StreamId::Hot, at).await?;
         Ok(Replica { inner: replica })
     }
 
@@ -254,10 +247,9 @@ impl Pool {
         if let Some(clone) = shared.last_under(&replica) {
             return Err(DropReplicaError::IsBase { replica: id, clone });
         }
-        let (class, kind) = (SpaceClass::Control, RecordKind::DropReplica);
-        let appended = replica.append_or_wait(class, kind, &[], None, &[]).await?;
+        let at = replica.append_control(RecordKind::DropReplica, &[]).await?;
         shared.remove_replica(&replica);
-        shared.streams.durable(StreamId::Hot, appended.at).await.map_err(PoolFailure::from)?;
+        shared.durable(StreamId::Hot, at).await?;
         shared.work.notify_one();
         Ok(())
     }
@@ -325,7 +317,7 @@ impl Pool {
     /// apply.
     pub async fn quiesce_maps(&self) -> Result<(), CheckpointError> {
         let shared = self.shared();
-        shared.merge_all(0).await?;
+        shared.merge_all().await?;
         for replica in shared.all() {
             while replica.needs_pruning() {
                 if shared.is_dirty_full() {
@@ -370,7 +362,7 @@ impl Pool {
     /// pages, which otherwise stays while the pool has space. That of shelved pages always stays.
     pub async fn reclaim(&self) -> Result<u64, CheckpointError> {
         // Only a merge drops the versions that a refill has replaced.
-        self.shared().merge_all(0).await?;
+        self.shared().merge_all().await?;
         reclaim::pass(self.shared(), |_| true).await
     }
 
@@ -420,7 +412,6 @@ impl Pool {
         let replicas = shared.all();
         let is_whole = |one: &ReplicaInner| !one.health.is_suspect() && one.losses.is_empty();
         let suspects = replicas.iter().filter(|one| !is_whole(one)).count();
-        let counters = &shared.counters;
         PoolStats {
             space: shared.space(),
             segments: counts.total.into(),
@@ -428,9 +419,6 @@ impl Pool {
             log_bytes_written: written.bytes,
             log_writes: written.writes,
             map_bytes_written: shared.streams.stats(StreamId::Meta).bytes,
-            cleaner_bytes_moved: counters.cleaner_bytes_moved.get(),
-            cleaner_segments: counters.cleaner_segments.get(),
-            checkpoints: counters.checkpoints.get(),
             log_since_checkpoint: shared.streams.log_since_checkpoint(),
             retained_bytes: shared.retained_bytes(),
             retention_limit: shared.budget.retention,
@@ -438,21 +426,11 @@ impl Pool {
             cache_bytes: shared.cache.borrow().bytes() as u64,
             read_cache_bytes: (shared.read_cache.borrow().bytes() + shared.windows.borrow().bytes())
                 as u64,
-            read_memory_bytes: counters.read_memory_bytes.get(),
-            read_disk_bytes: counters.read_disk_bytes.get(),
-            read_ahead_bytes: counters.read_ahead_bytes.get(),
-            prewritten_bytes: counters.prewritten_bytes.get(),
             buffers_made: shared.streams.buffers().made(),
             pending_bytes: shared.streams.pending_bytes(),
             map_delta_bytes: shared.delta_bytes.get() as u64,
-            damaged_blocks: counters.damaged_blocks.get(),
-            damaged_pages: counters.damaged_pages.get(),
-            damaged_headers: counters.damaged_headers.get(),
-            damaged_superblocks: counters.damaged_superblocks.get(),
-            damaged_votes: counters.damaged_votes.get(),
-            repaired_blocks: counters.repaired_blocks.get(),
-            torn_applied: counters.torn_applied.get(),
             suspects: suspects as u64,
+            ..*shared.counters.borrow()
         }
     }
 }
@@ -498,11 +476,7 @@ impl Shared {
         replica.note_dropped();
         // Applied payload belongs to the map and is freed only with it: a pin may keep the map for
         // a long time, and its space must not be reused meanwhile.
-        if let Some(applied) = replica.applied.id() {
-            replica.purge_index(applied);
-        }
-        let purged = replica.log().purged();
-        replica.truncate_index(purged);
+        replica.clear_index();
         replica.abandon_resync();
         let (bytes, blocks) = replica.unmerged.take();
         self.delta_bytes.set(self.delta_bytes.get() - bytes);

@@ -11,19 +11,18 @@ use std::rc::Rc;
 
 use ballast_block::{Feature, ReplicaId};
 use ballast_env::Env;
-use bytes::Bytes;
 use prost::Message;
 
 use crate::format::vote_slot::{SlotNumber, SlotState};
+use crate::pool::checkpoint::Reason;
 use crate::pool::load::load;
 use crate::pool::recovering::{Recoveries, Recovering, refused};
 use crate::pool::replay::replay_one;
-use crate::pool::requests::Reason;
-use crate::pool::shared::{Shared, count};
+use crate::pool::shared::Shared;
 use crate::pool::{OpenPoolError, PoolExpectation, RecoveryReport};
 use crate::replica::record::{VoteV1, later_vote};
 use crate::replica::{Health, ResyncError, shelved, unloaded};
-use crate::stream::{DroppedRecords, Finding, Opened, Replayed, StreamId, Suspicion, suspects};
+use crate::stream::{Finding, Opened, StreamId, Suspicion, suspects};
 use crate::types::Vote;
 
 /// Opens a pool and recovers each replica up to the end of its log.
@@ -33,24 +32,23 @@ pub(super) async fn open(
     expect: PoolExpectation,
 ) -> Result<(Rc<Shared>, RecoveryReport), OpenPoolError> {
     let opened = crate::stream::open(env, path, expect).await?;
-    let (grown_bytes, last_batch) = (opened.grown_bytes, opened.last_batch);
-    let (shared, Recovered { replicas, replay, findings, bytes_read }) =
-        load_and_replay(opened, false).await?;
+    let (shared, replicas) = load_and_replay(&opened, false).await?;
+    let Opened { replay, findings, last_batch, bytes_read, grown_bytes, .. } = opened;
     let suspects = || replicas.values().filter(|one| one.is_suspect());
     for finding in &findings {
-        let counters = &shared.counters;
+        let mut counters = shared.counters.borrow_mut();
         match finding {
-            Finding::BatchesLost { count: lost, .. } => count(&counters.damaged_headers, *lost),
-            Finding::SegmentHeaderDamaged { .. } => count(&counters.damaged_headers, 1),
-            Finding::SuperblockDamaged { .. } => count(&counters.damaged_superblocks, 1),
+            Finding::BatchesLost { count, .. } => counters.damaged_headers += count,
+            Finding::SegmentHeaderDamaged { .. } => counters.damaged_headers += 1,
+            Finding::SuperblockDamaged { .. } => counters.damaged_superblocks += 1,
             // Counted from the logs below instead: a damaged entry may already be void.
             Finding::PayloadDamaged { .. }
             | Finding::PayloadDoubtful { .. }
             | Finding::TornTail { .. } => {}
         }
     }
-    let damaged_entries = replicas.values().map(|one| one.replica.damaged_for_certain()).sum();
-    count(&shared.counters.damaged_blocks, damaged_entries);
+    let damaged_entries: u64 = replicas.values().map(|one| one.replica.damaged_for_certain()).sum();
+    shared.counters.borrow_mut().damaged_blocks += damaged_entries;
     let is_in_doubt = |one: &&Recovering| {
         one.replica.doubtful().is_some() || one.replica.health.tail_doubt() != Health::Good
     };
@@ -102,11 +100,10 @@ pub(crate) async fn salvage(
     expect: PoolExpectation,
 ) -> Result<(Rc<Shared>, LogEnd), OpenPoolError> {
     let opened = crate::stream::open(env, path, expect).await?;
-    let (shared, recovered) = load_and_replay(opened, true).await?;
+    let (shared, _) = load_and_replay(&opened, true).await?;
     shelved::restore_all(&shared).await;
-    let is_torn =
-        recovered.findings.iter().any(|finding| matches!(finding, Finding::TornTail { .. }));
-    let end = match (is_torn, recovered.replay.is_empty()) {
+    let is_torn = opened.findings.iter().any(|finding| matches!(finding, Finding::TornTail { .. }));
+    let end = match (is_torn, opened.replay.is_empty()) {
         (true, _) => LogEnd::Torn,
         (false, true) => LogEnd::Checkpoint,
         (false, false) => LogEnd::Open,
@@ -114,37 +111,20 @@ pub(crate) async fn salvage(
     Ok((shared, end))
 }
 
-/// The recovered replicas, and the records and findings that they came from.
-struct Recovered {
-    replicas: Recoveries,
-    replay: Vec<Replayed>,
-    findings: Vec<Finding>,
-    bytes_read: u64,
-}
-
 async fn load_and_replay(
-    opened: Opened,
+    opened: &Opened,
     salvages: bool,
-) -> Result<(Rc<Shared>, Recovered), OpenPoolError> {
-    let Opened { streams, checkpoint_body, replay, findings, dropped, bytes_read, .. } = opened;
-    let doubts_tails = !salvages && streams.level().has(Feature::TailDoubt);
-    let dropped = if doubts_tails { dropped } else { DroppedRecords::default() };
-    let shared = Rc::new(Shared::new(streams, salvages));
-    let outcome = recover(&shared, checkpoint_body, &replay, &findings, &dropped).await;
-    let replicas = outcome.inspect_err(|_| shared.stop())?;
-    Ok((shared, Recovered { replicas, replay, findings, bytes_read }))
+) -> Result<(Rc<Shared>, Recoveries), OpenPoolError> {
+    let shared = Rc::new(Shared::new(opened.streams.clone(), salvages));
+    let replicas = recover(&shared, opened).await.inspect_err(|_| shared.stop())?;
+    Ok((shared, replicas))
 }
 
-/// Rebuilds all replicas from the checkpoint `body` and the records after it. `findings` is the
-/// damage that the scan of the hot stream met, and `dropped` what it has left out at the end.
-async fn recover(
-    shared: &Rc<Shared>,
-    body: Option<Bytes>,
-    replay: &[Replayed],
-    findings: &[Finding],
-    dropped: &DroppedRecords,
-) -> Result<Recoveries, OpenPoolError> {
-    let mut all = match body {
+/// Rebuilds all replicas from the checkpoint and the records after it.
+async fn recover(shared: &Rc<Shared>, opened: &Opened) -> Result<Recoveries, OpenPoolError> {
+    let Opened { streams, checkpoint_body, replay, findings, dropped, .. } = opened;
+    let doubts_tails = !shared.salvages && streams.level().has(Feature::TailDoubt);
+    let mut all = match checkpoint_body.clone() {
         Some(body) => load(shared, body).await?,
         None => Recoveries::new(),
     };
@@ -166,7 +146,7 @@ async fn recover(
         one.set_log_positions();
         one.replica.check();
         one.record_log_end()?;
-        one.doubt_tail(dropped.may_be_of(*id))?;
+        one.doubt_tail(doubts_tails && dropped.may_be_of(*id))?;
         one.replica.record_doubt().map_err(|error| refused(&one.replica, &error.to_string()))?;
     }
     count_pages(shared);
@@ -225,16 +205,16 @@ async fn read_votes(shared: &Rc<Shared>, suspects: &BTreeMap<ReplicaId, Suspicio
         };
         if *slot == SlotState::Damaged {
             tracing::error!(replica = %id, "the second copy of a vote is damaged");
-            count(&shared.counters.damaged_votes, 1);
+            shared.counters.borrow_mut().damaged_votes += 1;
         }
         let mut log = replica.log_mut();
-        if let Some(vote) = later_vote(log.vote(), second) {
-            log.set_vote(vote);
+        if let Some(vote) = later_vote(log.vote, second) {
+            log.vote = Some(vote);
         }
         let last_term = log.last().map_or(0, |last| crate::types::term_of(&last));
         if suspects.contains_key(&id) && !replica.health.has_diverged() {
             replica.health.start_again(*slot == SlotState::Damaged, log.term().max(last_term));
-        } else if let (SlotState::Damaged, Some(vote)) = (slot, log.vote()) {
+        } else if let (SlotState::Damaged, Some(vote)) = (slot, log.vote) {
             let body = VoteV1::from(&vote).encode_to_vec().into();
             rewrite.push((replica.vote_slot, id, replica.records.last_op(), body));
         }

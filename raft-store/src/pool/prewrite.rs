@@ -13,11 +13,11 @@ use ballast_env::knobs::Knob;
 use bytes::Bytes;
 
 use crate::limits::{
-    KEEPER_PERIOD_MS, PREWRITE_BUSY_BYTES_PER_SECOND, PREWRITE_FAR_BYTES_MAX,
-    PREWRITE_NEAR_SEGMENTS, PREWRITE_ROUND_STEPS, PREWRITE_STEP_BYTES,
+    KEEPER_PERIOD, PREWRITE_BUSY_BYTES_PER_SECOND, PREWRITE_FAR_BYTES_MAX, PREWRITE_NEAR_SEGMENTS,
+    PREWRITE_ROUND_STEPS, PREWRITE_STEP_BYTES,
 };
 use crate::pool::budget::Pressure;
-use crate::pool::shared::{Shared, count};
+use crate::pool::shared::Shared;
 use crate::stream::StreamId;
 
 const ROUNDS_PER_SECOND: u64 = 10;
@@ -47,7 +47,7 @@ async fn run(shared: &Shared) -> std::io::Result<()> {
     let zeroes = AlignedBuf::zeroed(step as usize).freeze();
     while shared.check().is_ok() {
         if !shared.wants_prewrite(Load::Idle) {
-            env.sleep(Duration::from_millis(KEEPER_PERIOD_MS)).await;
+            env.sleep(KEEPER_PERIOD).await;
         }
         let before = shared.activity();
         env.sleep(ROUND).await;
@@ -72,7 +72,7 @@ enum Load {
 impl Shared {
     /// Bytes of log written, and hosts' reads begun.
     pub(super) fn activity(&self) -> (u64, u64) {
-        (self.streams.stats(StreamId::Hot).bytes, self.counters.host_reads.get())
+        (self.streams.stats(StreamId::Hot).bytes, self.host_reads.get())
     }
 
     fn load_since(&self, before: (u64, u64)) -> Load {
@@ -111,7 +111,7 @@ impl Shared {
         let length = (range.end - range.start).min(zeroes.len() as u64);
         let written = self.streams.write_zeroes(range.start, zeroes.slice(..length as usize)).await;
         written.map_err(std::io::Error::other)?;
-        count(&self.counters.prewritten_bytes, length);
+        self.counters.borrow_mut().prewritten_bytes += length;
         if range.start + length == bytes.end {
             segment.finish();
         }

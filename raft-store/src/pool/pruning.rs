@@ -4,13 +4,13 @@
 //! with snapshots once that is idle, because only a merge tells what its snapshots take.
 
 use std::rc::Rc;
-use std::time::Duration;
 
-use crate::limits::KEEPER_PERIOD_MS;
+use crate::limits::KEEPER_PERIOD;
 use crate::pool::CheckpointError;
 use crate::pool::cleaner::map_failed;
 use crate::pool::shared::Shared;
 use crate::replica::core::ReplicaInner;
+use crate::replica::staged::ResyncState;
 
 /// A step stops once it has dirtied this part of what a checkpoint may have to write.
 const STEP_DIRTY_ONE_IN: usize = 4;
@@ -42,12 +42,13 @@ impl Shared {
 }
 
 impl ReplicaInner {
+    fn intact_resync(&self) -> Option<Rc<ResyncState>> {
+        self.resync.current().filter(|resync| !resync.is_damaged())
+    }
+
     pub(crate) fn needs_pruning(&self) -> bool {
         self.map().needs_pruning()
-            || self
-                .resync
-                .current()
-                .is_some_and(|resync| !resync.is_damaged() && resync.map.needs_pruning())
+            || self.intact_resync().is_some_and(|resync| resync.map.needs_pruning())
     }
 
     /// Whether the map has snapshots and unmerged changes, and nothing was written for a while.
@@ -57,8 +58,7 @@ impl ReplicaInner {
             return false;
         }
         let now = self.shared.streams.env().now();
-        self.unmerged.idle_time(self.applied.sequence(), now)
-            >= Some(Duration::from_millis(KEEPER_PERIOD_MS))
+        self.unmerged.idle_time(self.applied.sequence(), now) >= Some(KEEPER_PERIOD)
     }
 
     async fn merge_at_rest(&self) -> Result<(), CheckpointError> {
@@ -74,12 +74,9 @@ impl ReplicaInner {
     pub(crate) async fn prune(&self) -> Result<(), CheckpointError> {
         let (map, dirty) = (self.map(), self.shared.budget.dirty_bytes / STEP_DIRTY_ONE_IN);
         let before = map.mergeable_bytes();
-        let mut pruned = map.prune(PRUNE_RANGES, dirty).await;
-        if let Err(error) = &pruned {
-            self.note_map_damage(error);
-        }
-        let resync = self.resync.current();
-        if let Some(resync) = resync.filter(|resync| !resync.is_damaged()) {
+        let pruned = map.prune(PRUNE_RANGES, dirty).await;
+        let mut pruned = pruned.inspect_err(|error| self.note_map_damage(error));
+        if let Some(resync) = self.intact_resync() {
             let aside = resync.map.prune(PRUNE_RANGES, dirty).await;
             pruned = pruned.and(aside.inspect_err(|error| self.note_resync_damage(&resync, error)));
         }

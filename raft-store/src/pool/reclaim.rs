@@ -15,14 +15,13 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::time::Duration;
 
 use ballast_block::ReplicaId;
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::{MapError, Place, RANGE_BLOCKS};
 use tokio::sync::{Mutex, Notify};
 
-use crate::limits::KEEPER_PERIOD_MS;
+use crate::limits::KEEPER_PERIOD;
 use crate::pool::CheckpointError;
 use crate::pool::budget::Pressure;
 use crate::pool::cleaner::writes_of;
@@ -33,8 +32,6 @@ use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::shelved::{self, Backoff, Rereads};
 use crate::replica::unloaded;
 use crate::segment::LiveSet;
-
-const PERIOD: Duration = Duration::from_millis(KEEPER_PERIOD_MS);
 
 /// The collector of leaked blocks rests this many times as long as its last pass took, because a
 /// pass reads every page of every map.
@@ -137,10 +134,10 @@ pub(crate) async fn collect(shared: Rc<Shared>) {
             tracing::error!(%error, "cannot reclaim leaked blocks");
         }
         let rested = env.now().after(env.now().since(begun) * RECLAIM_TIME_ONE_IN);
-        env.sleep(PERIOD).await;
+        env.sleep(KEEPER_PERIOD).await;
         // The refill of a stale map leaks as fast as it writes, so a crowded pool has no pause.
         while env.now() < rested && !shared.is_crowded() {
-            env.sleep(PERIOD).await;
+            env.sleep(KEEPER_PERIOD).await;
         }
     }
 }
@@ -240,7 +237,7 @@ pub(crate) async fn pass(
     for replica in replicas {
         while !replica.is_dropped() && !strike_off_maps(&replica, &mut unheld).await {
             shared.check()?;
-            shared.streams.env().sleep(PERIOD).await;
+            shared.streams.env().sleep(KEEPER_PERIOD).await;
         }
     }
     let spared = spare_shelved(shared, &mut unheld).await;
@@ -253,7 +250,7 @@ pub(crate) async fn pass(
         drop(no_map_ends);
         match shared.unused_maps.can_be_freed() {
             true => shared.checkpoint().await?,
-            false => shared.streams.env().sleep(PERIOD).await,
+            false => shared.streams.env().sleep(KEEPER_PERIOD).await,
         }
     };
     if !wanted(shared) {

@@ -161,7 +161,7 @@ impl Recovering {
     /// nothing, and an only voter has nobody to ask.
     pub fn doubt_tail(&self, dropped: bool) -> Result<(), OpenPoolError> {
         let replica = &self.replica;
-        let vote = replica.log().vote();
+        let vote = replica.log().vote;
         let Some(vote) = vote.filter(|_| dropped && !self.is_alone()) else {
             let recorded = self.recorded_tail_doubt.map_or(Health::Good, SuspectV1::health);
             replica.health.set_tail_doubt(recorded);
@@ -176,8 +176,8 @@ impl Recovering {
         let (applied, mut log) = (self.replica.applied.id(), self.replica.log_mut());
         self.replica.records.note_durable(log.last());
         // The hint may be ahead of a suspect's log, or name an entry that replaced one in it.
-        let committed = log.committed().filter(|id| Some(*id) <= applied || log.holds(*id));
-        log.set_committed(committed.or(applied));
+        let committed = log.committed.filter(|id| Some(*id) <= applied || log.holds(*id));
+        log.committed = committed.or(applied);
         self.replica.records.note_hint_saved();
     }
 }

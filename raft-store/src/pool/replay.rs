@@ -24,7 +24,7 @@ use prost::Message;
 use crate::log::index::LogIndex;
 use crate::pool::OpenPoolError;
 use crate::pool::recovering::{Recoveries, Recovering, refused};
-use crate::pool::shared::{Shared, count};
+use crate::pool::shared::Shared;
 use crate::replica::InstallState;
 use crate::replica::core::ReplicaInner;
 use crate::replica::lost::OnIoError;
@@ -55,8 +55,7 @@ fn judge(log: &LogIndex, log_gap: bool, id: LogId) -> Verdict {
     if id.index == next {
         return Verdict::Append;
     }
-    let before = id.index.checked_sub(1).and_then(|index| log.get(index));
-    Verdict::ReplaceAfter(before.map(|slot| slot.entry.log_id).or(log.purged()))
+    Verdict::ReplaceAfter(log.before(id))
 }
 
 pub(super) async fn replay_one(
@@ -65,10 +64,8 @@ pub(super) async fn replay_one(
     record: &Replayed,
 ) -> Result<(), OpenPoolError> {
     if record.kind == RecordKind::CreateReplica {
-        let descriptor = DescriptorV1::decode(record.body.clone()).ok();
-        let Some((descriptor, slot)) =
-            descriptor.and_then(|descriptor: DescriptorV1| descriptor.split())
-        else {
+        let descriptor = decode::<DescriptorV1>(record).ok();
+        let Some((descriptor, slot)) = descriptor.as_ref().and_then(DescriptorV1::split) else {
             return Err(OpenPoolError::Refused(format!("{}: no descriptor", record.replica)));
         };
         let replica = Rc::new(ReplicaInner::empty(shared.clone(), descriptor, slot));
@@ -95,7 +92,7 @@ pub(super) async fn replay_one(
         RecordKind::Entry => one.replay_entry(record).await.map_err(problem)?,
         RecordKind::Vote => {
             let vote: Vote = decode::<VoteV1>(record).map_err(problem)?.into();
-            replica.log_mut().set_vote(vote);
+            replica.log_mut().vote = Some(vote);
         }
         kind @ (RecordKind::Truncate | RecordKind::Purge | RecordKind::Committed) => {
             let point: LogPointV1 = decode(record).map_err(problem)?;
@@ -143,6 +140,12 @@ fn decode<M: Message + Default>(record: &Replayed) -> Result<M, String> {
 }
 
 impl Recovering {
+    /// Notes that a durable record can't be used.
+    fn lose_record(&mut self) {
+        self.suspect();
+        self.reached = None;
+    }
+
     /// Replays a truncation, purge or commit hint at `id`.
     fn replay_point(&mut self, kind: RecordKind, id: Option<LogId>) {
         match kind {
@@ -179,8 +182,7 @@ impl Recovering {
         let packed = Packed { header: record.body.clone(), place, blocks, damaged };
         if damaged && packed.needs_payload() {
             // A control entry that can't be read is as good as lost: the log ends before it.
-            self.suspect();
-            self.reached = None;
+            self.lose_record();
             free_payload(&self.replica.shared, record);
             return Ok(());
         }
@@ -192,8 +194,7 @@ impl Recovering {
         match verdict {
             Verdict::LeaveOut => {
                 self.suspect();
-                self.replica.retain(&slot);
-                self.replica.release(&[slot], true);
+                self.replica.discard_entry(slot);
                 return Ok(());
             }
             Verdict::Append => {}
@@ -203,8 +204,7 @@ impl Recovering {
             }
         }
         self.log_gap = false;
-        self.replica.retain(&slot);
-        self.replica.log_mut().push(slot);
+        self.replica.push_entry(slot);
         if record.payload_state == PayloadState::Doubtful {
             self.replica.note_doubt(id);
         }
@@ -218,10 +218,9 @@ impl Recovering {
             tracing::error!(replica = %self.replica.descriptor.replica,
                 "the record that installed a resync is damaged; the replica needs a full resync");
             free_payload(&self.replica.shared, record);
-            count(&self.replica.shared.counters.damaged_blocks, 1);
+            self.replica.shared.counters.borrow_mut().damaged_blocks += 1;
             self.replica.lose_resync();
-            self.suspect();
-            self.reached = None;
+            self.lose_record();
             return Ok(());
         }
         let unreadable = |what: &str| format!("install record {}: {what}", record.op);
@@ -231,7 +230,8 @@ impl Recovering {
                 free_payload(&self.replica.shared, record);
                 let length = record.body.as_ref().try_into().map(u64::from_le_bytes);
                 let length = length.map_err(|_| unreadable("no length"))?;
-                let whole = self.replica.whole_payload(payload.place, payload.blocks).await?;
+                let read = self.replica.shared.streams.read_blocks(payload.place, payload.blocks);
+                let whole = read.await.map_err(|error| error.to_string())?;
                 let length = usize::try_from(length).map_err(|_| unreadable("length"))?;
                 if length > whole.len() {
                     return Err(unreadable("length"));
@@ -247,8 +247,7 @@ impl Recovering {
             tracing::error!(replica = %self.replica.descriptor.replica,
                 "the changes of an installed resync are lost; the replica needs a full resync");
             self.replica.lose_resync();
-            self.suspect();
-            self.reached = None;
+            self.lose_record();
             return Ok(());
         };
         let membership = install.membership.unwrap_or_default().decode_membership();

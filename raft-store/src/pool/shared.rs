@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ballast_block::buffer::BufferPool;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{GroupId, Level, Payload, ReplicaId};
 use ballast_env::clock::Instant;
@@ -10,20 +11,20 @@ use ballast_env::knobs::Knob;
 use ballast_extent_map::{PageCache, Place};
 use tokio::sync::{Mutex, Notify, watch};
 
-use crate::limits::{KEEPER_PERIOD_MS, LOG_CACHE_BYTES_MAX, MAP_CACHE_BYTES_MAX};
+use crate::limits::{KEEPER_PERIOD, LOG_CACHE_BYTES_MAX, MAP_CACHE_BYTES_MAX};
 use crate::log::cache::{PayloadCache, PayloadKey};
 use crate::pool::budget::{Budget, Pressure};
+use crate::pool::checkpoint::{Reason, Requests};
 use crate::pool::dropped::DroppedIds;
 use crate::pool::erasure::Eraser;
 use crate::pool::map_io::MapIo;
 use crate::pool::reclaim::Leaks;
-use crate::pool::requests::{Reason, Requests};
 use crate::pool::turns::Queue;
 use crate::pool::unused_maps::UnusedMaps;
-use crate::pool::{PoolFailure, Space, SpaceReport};
+use crate::pool::{PoolFailure, PoolStats, Space, SpaceReport};
 use crate::replica::core::ReplicaInner;
 use crate::segment::SegmentCounts;
-use crate::stream::{PoolFailed, StreamSet};
+use crate::stream::{PoolFailed, StreamId, StreamPosition, StreamSet};
 
 /// A full pool accepts writes again once this fraction of its capacity is free, to avoid flapping.
 const FULL_UNTIL_ONE_IN: u64 = 64;
@@ -96,30 +97,14 @@ pub(crate) struct Shared {
     /// Where the hot stream stood when the pool was opened.
     opened_at: u64,
     pub failure: watch::Receiver<Option<PoolFailed>>,
-    pub counters: Counters,
+    /// The counters among the statistics. [`super::Pool::stats`] adds the gauges.
+    pub counters: RefCell<PoolStats>,
+    /// Host reads begun.
+    pub host_reads: Cell<u64>,
     /// Host reads in progress. Less urgent I/O yields to them.
     pub reads: Cell<u32>,
     /// Encoded headers are built here, to save an allocation per entry.
     pub scratch: RefCell<Vec<u8>>,
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct Counters {
-    pub cleaner_bytes_moved: Cell<u64>,
-    pub cleaner_segments: Cell<u64>,
-    pub checkpoints: Cell<u64>,
-    pub damaged_blocks: Cell<u64>,
-    pub damaged_pages: Cell<u64>,
-    pub damaged_headers: Cell<u64>,
-    pub damaged_superblocks: Cell<u64>,
-    pub damaged_votes: Cell<u64>,
-    pub repaired_blocks: Cell<u64>,
-    pub torn_applied: Cell<u64>,
-    pub host_reads: Cell<u64>,
-    pub read_memory_bytes: Cell<u64>,
-    pub read_disk_bytes: Cell<u64>,
-    pub read_ahead_bytes: Cell<u64>,
-    pub prewritten_bytes: Cell<u64>,
 }
 
 /// Adds one to a number until it is dropped.
@@ -136,10 +121,6 @@ impl Drop for Counted<'_> {
     fn drop(&mut self) {
         self.0.set(self.0.get() - 1);
     }
-}
-
-pub(crate) fn count(counter: &Cell<u64>, more: u64) {
-    counter.set(counter.get() + more);
 }
 
 impl Shared {
@@ -187,7 +168,8 @@ impl Shared {
             full: Cell::new(false),
             opened_at: streams.hot_position(),
             failure: streams.failure(),
-            counters: Counters::default(),
+            counters: RefCell::default(),
+            host_reads: Cell::new(0),
             reads: Cell::new(0),
             scratch: RefCell::new(Vec::with_capacity(BLOCK_SIZE)),
             streams,
@@ -196,10 +178,12 @@ impl Shared {
 
     /// Why the pool takes no more work, if so.
     pub fn check(&self) -> Result<(), PoolFailure> {
-        match &*self.failure.borrow() {
-            None => Ok(()),
-            Some(failed) => Err(failed.clone().into()),
-        }
+        self.failure.borrow().clone().map_or(Ok(()), |failed| Err(failed.into()))
+    }
+
+    /// Returns when everything up to and including batch `at` is durable.
+    pub async fn durable(&self, stream: StreamId, at: StreamPosition) -> Result<(), PoolFailure> {
+        Ok(self.streams.durable(stream, at).await?)
     }
 
     pub fn request_checkpoint(&self, reason: Reason) {
@@ -207,7 +191,7 @@ impl Shared {
     }
 
     pub fn note_read(&self) -> Counted<'_> {
-        count(&self.counters.host_reads, 1);
+        self.host_reads.update(|reads| reads + 1);
         Counted::among(&self.reads)
     }
 
@@ -215,6 +199,13 @@ impl Shared {
     pub fn payload_in_memory(&self, place: Place, count: u32) -> Option<Payload> {
         let recent = self.cache.borrow().get(self.key_of(place), count);
         recent.or_else(|| self.streams.pending_payload(place, count))
+    }
+
+    /// Remembers payload that was just appended.
+    pub fn cache_payload(&self, place: Place, payload: Payload) {
+        // The cache keeps the whole buffer, not only the bytes that are used.
+        let charge = BufferPool::capacity_of(payload.len());
+        self.cache.borrow_mut().put(self.key_of(place), payload, charge);
     }
 
     /// Payload that a host has read, or that was read ahead.
@@ -318,7 +309,7 @@ impl Shared {
     pub fn is_stuck(&self) -> bool {
         // Allow some time for a log purge that may be under way.
         let now = self.streams.env().now();
-        let patience = Duration::from_millis(2 * KEEPER_PERIOD_MS);
+        let patience = 2 * KEEPER_PERIOD;
         self.useless_since.get().is_some_and(|since| now.since(since) > patience)
     }
 

@@ -4,8 +4,8 @@
 //! Both come from one window of the segment, so a segment costs a few large reads, however
 //! small its writes were. The window only saves time: what it can't supply intact is read alone.
 
+use ballast_block::Payload;
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::{AlignedBuf, Payload};
 use ballast_extent_map::Place;
 use bytes::Bytes;
 
@@ -113,7 +113,6 @@ impl<'a> Walk<'a> {
     async fn read(&self, block: u32, count: u32) -> Option<Bytes> {
         let streams = &self.shared.streams;
         let place = streams.segments().geometry().place(self.segment, block);
-        let buffer = streams.buffers().get(count as usize * BLOCK_SIZE);
-        streams.read_blocks(place, count, buffer).await.ok().map(AlignedBuf::freeze)
+        streams.read_blocks(place, count).await.ok()
     }
 }

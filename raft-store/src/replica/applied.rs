@@ -12,6 +12,7 @@ use crate::types::{LogId, StoredMembership};
 pub(crate) type StateSource = Rc<dyn Fn() -> Bytes>;
 
 /// The point in the log that the map and the state of the layer above reflect.
+#[derive(Default)]
 pub(crate) struct Applied {
     id: Cell<Option<LogId>>,
     sequence: Cell<Sequence>,
@@ -31,17 +32,7 @@ pub(crate) struct Applied {
 impl Applied {
     /// Nothing is applied, and the volume begins at `sequence`.
     pub fn new(sequence: Sequence) -> Self {
-        Self {
-            id: Cell::new(None),
-            sequence: Cell::new(sequence),
-            written: Cell::new(0),
-            membership: RefCell::default(),
-            terms: RefCell::default(),
-            source: RefCell::new(None),
-            restored: RefCell::default(),
-            is_restored: Cell::new(true),
-            excerpt: RefCell::new(None),
-        }
+        Self { sequence: Cell::new(sequence), is_restored: Cell::new(true), ..Self::default() }
     }
 
     pub fn id(&self) -> Option<LogId> {

@@ -1,33 +1,37 @@
 //! Apply: step 7 of a write. Points the map at payload in the log. Memory only, no await.
 //!
-//! Before: `raft-store/src/replica/mod.rs`, called by `crates/volume/src/raft/machine.rs`. After:
-//! `crates/extent-map/src/lib.rs`.
+//! Before: `crates/volume/src/raft/machine.rs`. After: `crates/extent-map/src/lib.rs`.
 
 use std::pin::pin;
 
 use ballast_block::Sequence;
 
-use crate::entry::{Body, Command};
+use crate::entry::write_of;
 use crate::log::index::Slot;
 use crate::pool::PoolFailure;
 use crate::pool::shared::Counted;
+use crate::replica::Replica;
 use crate::replica::core::ReplicaInner;
 use crate::types::{Entry, EntryPayload, LogId, Membership, StoredMembership};
 
-impl ReplicaInner {
+impl Replica {
+    /// Applies the entry of writes at `id`. The map points at each write's payload, under its
+    /// sequence. That of a write without one, which the layer above refused, is dead. Memory only.
+    ///
+    /// # Panics
+    /// When `id` is not so many writes in the log, or not above what is applied: a bug of the
+    /// caller.
     pub fn apply_writes(&self, id: LogId, sequences: &[Option<Sequence>]) {
-        let log = self.log();
-        let slot = log.get(id.index).filter(|slot| slot.entry.log_id == id);
-        let Some(Slot { entry, place, damaged, .. }) = slot else {
-            panic!("{}: apply of {id}, which the log does not hold", self.descriptor.replica)
+        let inner = &self.inner;
+        let log = inner.log();
+        let Some(Slot { entry, place, damaged, .. }) = log.find(id) else {
+            panic!("{}: apply of {id}, which the log does not hold", self.id())
         };
-        let EntryPayload::Normal(Command { body: Body::Write { targets, crcs, .. }, .. }) =
-            &entry.payload
-        else {
-            panic!("{}: apply of {id} as a write, which it is not", self.descriptor.replica)
+        let Some((targets, crcs)) = write_of(entry) else {
+            panic!("{}: apply of {id} as a write, which it is not", self.id())
         };
         assert_eq!(targets.ranges().count(), sequences.len(), "each write of {id} is decided");
-        let (segments, map) = (self.shared.streams.segments(), self.map());
+        let (segments, map) = (inner.shared.streams.segments(), inner.map());
         let (mut first, mut written) = (0, 0);
         for (range, sequence) in targets.ranges().zip(sequences) {
             let (place, crcs) = (place.plus(first as u64), &crcs[first..][..range.count as usize]);
@@ -37,28 +41,66 @@ impl ReplicaInner {
                 continue;
             };
             let is_live = segments.is_live(place);
-            assert!(is_live || *damaged || self.shared.salvages, "the payload of {id} was freed");
+            assert!(is_live || *damaged || inner.shared.salvages, "the payload of {id} was freed");
             map.write(sequence, range, place, crcs);
             if *damaged {
-                self.note_torn(sequence, range.start, crcs);
+                inner.note_torn(sequence, range.start, crcs);
             }
             written += u64::from(range.count);
         }
         drop(log);
         if written > 0 {
-            self.note_changed(written);
-            self.applied.note_written(written);
+            inner.note_changed(written);
+            inner.applied.note_written(written);
         }
-        self.advance(id, sequences.iter().flatten().last().copied());
+        inner.advance(id, sequences.iter().flatten().last().copied());
     }
 
+    /// Applies a trim at `id`. Memory only, whatever its length.
     pub fn apply_trim(&self, id: LogId, sequence: Sequence, start: u64, count: u64) {
-        self.hide_base(sequence, start, count);
-        self.trim_lost(sequence, start, count);
-        self.unmap(sequence, start, count);
-        self.advance(id, Some(sequence));
+        let inner = &self.inner;
+        inner.hide_base(sequence, start, count);
+        inner.trim_lost(sequence, start, count);
+        inner.unmap(sequence, start, count);
+        inner.advance(id, Some(sequence));
     }
 
+    /// Applies an entry that has no extents: blank, membership, control. `sequence` is the volume's
+    /// new sequence, if the entry changed it.
+    pub fn apply_other(
+        &self,
+        id: LogId,
+        membership: Option<Membership>,
+        sequence: Option<Sequence>,
+    ) {
+        let inner = &self.inner;
+        if let Some(membership) = membership {
+            inner.applied.note_membership(StoredMembership::new(Some(id), membership));
+        }
+        inner.advance(id, sequence);
+    }
+
+    /// Waits until the map has memory for the entry's changes (back-pressure). Call it before
+    /// applying each entry, with no await in between: the replica may be dropped while entries read
+    /// from its log are waiting.
+    ///
+    /// Only an entry that changes the map waits. All maps of a pool share one memory budget, and a
+    /// map that can't be merged may use all of it. The cluster group must then still be able to
+    /// apply the entry that replaces that replica.
+    ///
+    /// # Errors
+    /// [`PoolFailure`]: nothing may be applied any more.
+    pub async fn ready_to_apply(&self, entry: &Entry) -> Result<(), PoolFailure> {
+        match &entry.payload {
+            EntryPayload::Normal(command) if command.changes_map() => {
+                self.inner.wait_for_map_memory().await
+            }
+            _ => self.inner.alive(),
+        }
+    }
+}
+
+impl ReplicaInner {
     /// Trims the replica's own blocks, and those that a resync in place has yet to bring.
     pub(super) fn unmap(&self, sequence: Sequence, start: u64, count: u64) {
         let waits = self.map().trim(sequence, start, count);
@@ -73,36 +115,12 @@ impl ReplicaInner {
         }
     }
 
-    pub fn apply_other(
-        &self,
-        id: LogId,
-        membership: Option<Membership>,
-        sequence: Option<Sequence>,
-    ) {
-        if let Some(membership) = membership {
-            self.applied.note_membership(StoredMembership::new(Some(id), membership));
-        }
-        self.advance(id, sequence);
-    }
-
     pub(super) fn advance(&self, id: LogId, sequence: Option<Sequence>) {
         self.applied.advance(self.descriptor.replica, id, sequence);
         if sequence.is_some_and(|applied| self.snapshots.is_name_overdue(applied)) {
             self.drop_unnamed();
         }
         self.check();
-    }
-
-    /// Calls [`Self::wait_for_map_memory`] only if the entry changes the map. All maps of a pool
-    /// share one memory budget, and a map that can't be merged may use all of it. The cluster group
-    /// must then still be able to apply the entry that replaces that replica.
-    pub async fn ready_to_apply(&self, entry: &Entry) -> Result<(), PoolFailure> {
-        match &entry.payload {
-            EntryPayload::Normal(command) if command.changes_map() => {
-                self.wait_for_map_memory().await
-            }
-            _ => self.alive(),
-        }
     }
 
     /// Waits until the maps have memory for more unmerged changes. Waiters are served in turn, or a

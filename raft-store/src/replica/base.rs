@@ -71,8 +71,8 @@ impl ReplicaInner {
     pub(crate) fn base_blocks_at(&self, at: Option<Sequence>) -> u64 {
         let Some(base) = self.descriptor.base else { return 0 };
         let Some(from) = self.inherited.flattened() else { return base.blocks };
-        let is_older = at.is_some_and(|at| at < from)
-            && !self.shared.streams.env().is_planted(PlantedBug::OlderSnapshotsFlattened);
+        let is_older =
+            at.is_some_and(|at| at < from) && !self.is_planted(PlantedBug::OlderSnapshotsFlattened);
         if is_older { base.blocks } else { 0 }
     }
 
@@ -119,7 +119,7 @@ impl ReplicaInner {
     }
 
     fn takes_base_for_empty(&self) -> bool {
-        self.shared.streams.env().is_planted(PlantedBug::MissingBaseIsEmpty)
+        self.is_planted(PlantedBug::MissingBaseIsEmpty)
     }
 
     /// Reads blocks that the clone inherits.
@@ -156,7 +156,7 @@ impl ReplicaInner {
 
     /// Hides the base behind a trim, which by itself leaves no trace of unmapped blocks.
     pub(crate) fn hide_base(&self, sequence: Sequence, start: u64, count: u64) {
-        if self.shared.streams.env().is_planted(PlantedBug::TrimShowsBase) {
+        if self.is_planted(PlantedBug::TrimShowsBase) {
             return;
         }
         let end = start.saturating_add(count).min(self.base_blocks());

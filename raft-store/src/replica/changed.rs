@@ -79,7 +79,7 @@ impl Changed {
     ) -> Option<u64> {
         let own = replica.map().next_changed(blocks.clone(), self.since.unwrap_or(Sequence(0)));
         let lost = replica.losses.of(Some(at), blocks.clone()).first().map(|(run, _)| run.start);
-        let lost = lost.filter(|_| !is_planted(replica, PlantedBug::LostIsUnchanged));
+        let lost = lost.filter(|_| !replica.is_planted(PlantedBug::LostIsUnchanged));
         let of_base = match self.since {
             None => Some(blocks.start),
             Some(since) => {
@@ -104,9 +104,7 @@ impl Changed {
             Some(since) => self.add_newer(replica, (since, at), range, page).await,
         };
         match added {
-            Err(ReadError::MapLost(_)) if is_planted(replica, PlantedBug::LostIsUnchanged) => {
-                Ok(())
-            }
+            Err(ReadError::MapLost(_)) if replica.is_planted(PlantedBug::LostIsUnchanged) => Ok(()),
             Err(ReadError::MapLost(_) | ReadError::BaseMissing(_)) => {
                 page.is_rough = true;
                 page.push(blocks, true);
@@ -151,7 +149,7 @@ impl Changed {
             return Err(ReadError::MapLost(replica.descriptor.replica));
         }
         let hidden = hidden_after(replica, since, range.start..range.end());
-        let lists_holes = !is_planted(replica, PlantedBug::TrimsUnlisted);
+        let lists_holes = !replica.is_planted(PlantedBug::TrimsUnlisted);
         for Run { start, count, what } in runs {
             for block in start..start + u64::from(count) {
                 let is_newer = sequences[(block - range.start) as usize] > since;
@@ -175,8 +173,4 @@ impl Changed {
 fn hidden_after(replica: &ReplicaInner, since: Sequence, blocks: Range<u64>) -> Vec<Range<u64>> {
     let hidden = replica.inherited.hidden();
     hidden.within(blocks).filter(|(_, at)| *at > since).map(|(run, _)| run).collect()
-}
-
-fn is_planted(replica: &ReplicaInner, bug: PlantedBug) -> bool {
-    replica.shared.streams.env().is_planted(bug)
 }

@@ -12,6 +12,7 @@
 //! | `Suspect` | within limits ([`super::suspicion`]) | no | as above | catching up in a newer term |
 //! | `Dropped` | no | no | no | never |
 
+use super::Replica;
 use super::core::ReplicaInner;
 use crate::types::LogId;
 
@@ -40,25 +41,28 @@ impl Condition {
     }
 }
 
-impl ReplicaInner {
+impl Replica {
     pub fn condition(&self) -> Condition {
-        if self.is_dropped() {
+        let inner = &self.inner;
+        if inner.is_dropped() {
             Condition::Dropped
-        } else if self.health.is_suspect() {
+        } else if inner.health.is_suspect() {
             Condition::Suspect
-        } else if !self.losses.is_empty() {
+        } else if !inner.losses.is_empty() {
             Condition::MapLost
-        } else if !self.has_base() {
+        } else if !inner.has_base() {
             Condition::BaseMissing
-        } else if self.health.is_outvoted_in(..) {
+        } else if inner.health.is_outvoted_in(..) {
             Condition::Outvoted
-        } else if self.is_partly_resynced() {
+        } else if inner.is_partly_resynced() {
             Condition::PartlyResynced
         } else {
             Condition::Whole
         }
     }
+}
 
+impl ReplicaInner {
     /// Whether some blocks of the map are newer than the last applied entry.
     pub fn is_partly_resynced(&self) -> bool {
         self.resync.in_place_upto() > Some(self.applied.sequence())
@@ -78,7 +82,7 @@ impl ReplicaInner {
         let index = |id: Option<LogId>| id.map(|id| id.index);
         let (log, applied) = (self.log(), index(self.applied.id()));
         let (checkpointed, durable) =
-            (index(self.checkpointed.applied()), index(self.records.durable()));
+            (index(self.checkpointed().applied), index(self.records.durable()));
         let (purged, last) = (index(log.purged()), index(log.last()));
         assert!(
             checkpointed <= applied,

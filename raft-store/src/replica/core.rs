@@ -6,6 +6,7 @@
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
 
+use ballast_env::planted::PlantedBug;
 use ballast_extent_map::{ExtentMap, Place};
 use bytes::Bytes;
 
@@ -24,7 +25,9 @@ use crate::replica::parts::{
 };
 use crate::replica::read_ahead::Reader;
 use crate::replica::unloaded::Unloaded;
-use crate::stream::{AppendError, Appended, RecordHead, RecordKind, SpaceClass, StreamId};
+use crate::stream::{
+    AppendError, Appended, RecordHead, RecordKind, SpaceClass, StreamId, StreamPosition,
+};
 
 pub(crate) type Map = ExtentMap<MapIo>;
 
@@ -55,8 +58,8 @@ pub(crate) struct ReplicaInner {
     /// What is known of the volume's reader. Changed in `read_ahead.rs`.
     pub(super) reader: Reader,
 
-    /// Changed in `pool/checkpoint.rs`.
-    pub checkpointed: Checkpointed,
+    /// As of the last durable checkpoint. Changed in `pool/checkpoint.rs`.
+    checkpointed: RefCell<Checkpointed>,
 
     // What is wrong with the replica. `condition.rs` has the combinations.
     pub health: HealthState,
@@ -101,7 +104,7 @@ impl ReplicaInner {
             is_dropped: Cell::new(false),
             losses: Losses::default(),
             unloaded: Unloaded::default(),
-            checkpointed: Checkpointed::default(),
+            checkpointed: RefCell::default(),
             resync: IncomingResync::default(),
             damage: Damage::default(),
             turns,
@@ -118,6 +121,14 @@ impl ReplicaInner {
 
     pub fn log_mut(&self) -> RefMut<'_, LogIndex> {
         self.log.borrow_mut()
+    }
+
+    pub fn checkpointed(&self) -> Ref<'_, Checkpointed> {
+        self.checkpointed.borrow()
+    }
+
+    pub fn set_checkpointed(&self, covered: Checkpointed) {
+        self.checkpointed.replace(covered);
     }
 
     /// A handle to the map that may be held across an await.
@@ -137,6 +148,10 @@ impl ReplicaInner {
 
     pub fn note_dropped(&self) {
         self.is_dropped.set(true);
+    }
+
+    pub fn is_planted(&self, bug: PlantedBug) -> bool {
+        self.shared.streams.env().is_planted(bug)
     }
 
     /// The index after the last applied entry.
@@ -236,14 +251,35 @@ impl ReplicaInner {
         }
     }
 
+    /// [`Self::append_or_wait`] for a control record without payload. Returns its batch.
+    pub async fn append_control(
+        &self,
+        kind: RecordKind,
+        body: &[u8],
+    ) -> Result<StreamPosition, PoolFailure> {
+        Ok(self.append_or_wait(SpaceClass::Control, kind, body, None, &[]).await?.at)
+    }
+
     /// Waits until the pool may have space for the log again.
     pub async fn wait_to_append(&self) {
         let _stall = self.turns.stall();
         self.shared.wait_for_space().await;
     }
 
+    /// Adds an entry to the end of the index.
+    pub fn push_entry(&self, slot: Slot) {
+        self.retain(&slot);
+        self.log_mut().push(slot);
+    }
+
+    /// Frees the payload of an entry that recovery leaves out of the index.
+    pub fn discard_entry(&self, slot: Slot) {
+        self.retain(&slot);
+        self.release(&[slot], true);
+    }
+
     /// Accounts for an entry that the index holds now: its payload stays while it is retained.
-    pub fn retain(&self, slot: &Slot) {
+    fn retain(&self, slot: &Slot) {
         if slot.blocks == 0 {
             return;
         }

@@ -12,14 +12,13 @@
 use std::collections::BTreeMap;
 
 use ballast_block::ReplicaId;
-use prost::Message;
 
 use crate::pool::PoolFailure;
 use crate::replica::core::ReplicaInner;
 use crate::replica::record::LogPointV1;
 use crate::replica::saved::SuspectV1;
 use crate::replica::{Health, Replica};
-use crate::stream::{AppendError, RecordKind, SpaceClass};
+use crate::stream::AppendError;
 use crate::types::{EntryPayload, LogId, Member, Membership, Vote};
 
 impl ReplicaInner {
@@ -33,7 +32,7 @@ impl ReplicaInner {
     pub fn doubtful(&self) -> Option<LogId> {
         let since = self.damage.doubtful_since()?;
         let log = self.log();
-        let known = log.committed().max(self.applied.id()).max(self.damage.confirmed());
+        let known = log.committed.max(self.applied.id()).max(self.damage.confirmed());
         let damaged = log.slots().filter(|slot| slot.damaged).map(|slot| slot.entry.log_id);
         let mut damaged = damaged.filter(|id| *id >= since).peekable();
         self.damage.set_doubtful_since(damaged.peek().copied());
@@ -54,19 +53,17 @@ impl ReplicaInner {
     pub fn record_doubt(&self) -> Result<(), AppendError> {
         self.doubtful();
         let Some(id) = self.damage.doubtful_since() else { return Ok(()) };
-        let point = LogPointV1::of(self.log().committed());
-        let body = LogPointV1 { doubtful: Some(id.into()), ..point }.encode_to_vec();
-        self.append(SpaceClass::Control, RecordKind::Committed, &body, None, &[]).map(|_| ())
+        self.append_hint(LogPointV1 { doubtful: Some(id.into()), ..LogPointV1::default() })
+            .map(drop)
     }
 
     /// Changes the doubt about the log's tail, and records it for the next recovery.
     pub fn record_tail_doubt(&self, doubt: Health) -> Result<(), AppendError> {
         let tail_doubt = SuspectV1::of(&doubt);
-        let (point, tail_is_certain) =
-            (LogPointV1::of(self.log().committed()), tail_doubt.is_none());
-        let body = LogPointV1 { tail_doubt, tail_is_certain, ..point }.encode_to_vec();
+        let tail_is_certain = tail_doubt.is_none();
         self.health.set_tail_doubt(doubt);
-        self.append(SpaceClass::Control, RecordKind::Committed, &body, None, &[]).map(|_| ())
+        self.append_hint(LogPointV1 { tail_doubt, tail_is_certain, ..LogPointV1::default() })
+            .map(drop)
     }
 }
 
@@ -87,15 +84,9 @@ impl Replica {
     /// The end of the log, without the entries in doubt.
     pub fn certain_end(&self) -> Option<LogId> {
         match self.doubtful_entry() {
-            Some(id) => self.entry_before(id),
+            Some(id) => self.inner.log().before(id),
             None => self.last().max(self.applied()),
         }
-    }
-
-    fn entry_before(&self, id: LogId) -> Option<LogId> {
-        let log = self.inner.log();
-        let before = id.index.checked_sub(1).and_then(|index| log.get(index));
-        before.map(|slot| slot.entry.log_id).or(log.purged())
     }
 
     /// The part of [`Replica::health`] that is due to a damaged last header.
@@ -127,13 +118,12 @@ impl Replica {
 
     /// Ends every suspicion, because all members have answered and none has a longer log.
     pub fn clear_as_longest(&self) {
-        self.inner.health.clear();
-        self.inner.append_cleared();
+        self.inner.clear_suspicion();
     }
 
     /// The replica's last vote.
     pub fn vote(&self) -> Option<Vote> {
-        self.inner.log().vote()
+        self.inner.log().vote
     }
 
     /// The term of that vote; 0 without one.
@@ -150,7 +140,8 @@ impl Replica {
     /// Truncates the log before entry `id`: no replica has its payload, so it was never
     /// acknowledged. Call it only while the replica takes no part in its group.
     pub async fn void_from(&self, id: LogId) -> Result<(), PoolFailure> {
-        self.inner.truncate_after(self.entry_before(id)).await
+        let last = self.inner.log().before(id);
+        self.inner.truncate_after(last).await
     }
 
     /// The group's latest membership, committed or not. Elections use this one.

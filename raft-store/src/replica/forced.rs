@@ -95,8 +95,7 @@ impl Replica {
         let entries = entries.map(|(nth, payload)| Entry { log_id: place(nth), payload });
         self.inner.clone().append_entries(entries, IOFlushed::noop()).await?;
         if self.health() != Health::Good {
-            self.inner.health.clear();
-            self.inner.append_cleared();
+            self.inner.clear_suspicion();
         }
         self.settle_log().await?;
         Ok(end)

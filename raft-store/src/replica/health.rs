@@ -13,18 +13,12 @@ const DIVERGED_TERM: u64 = u64::MAX;
 ///
 /// A replica is suspect for two reasons, which end in different ways: it has lost records that were
 /// durable, or its last write has a damaged header and may only have been torn ([`super::doubt`]).
+#[derive(Default)]
 pub(crate) struct HealthState {
     now: RefCell<Health>,
     tail_doubt: RefCell<Health>,
     /// The blocks on which a majority of the replicas agree against this one.
     outvoted: RefCell<Vec<u64>>,
-}
-
-impl Default for HealthState {
-    fn default() -> Self {
-        let good = || RefCell::new(Health::Good);
-        Self { now: good(), tail_doubt: good(), outvoted: RefCell::default() }
-    }
 }
 
 /// Of two suspicions, the log's end is known only if both know it.

@@ -4,14 +4,13 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::checksum::block_crcs;
+use ballast_block::BlockRange;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
-use ballast_block::{AlignedBuf, BlockRange};
 use ballast_env::knobs::Knob;
 use ballast_extent_map::MapError;
 
-use crate::entry::INLINE_BYTES_MAX;
+use crate::entry::{INLINE_BYTES_MAX, padded};
 use crate::pool::PoolFailure;
 use crate::pool::unused_maps::Owns;
 use crate::replica::core::ReplicaInner;
@@ -31,20 +30,15 @@ impl ReplicaInner {
     /// Appends the install record. `encoded` is an [`crate::replica::record::InstallV1`].
     pub async fn append_install(&self, encoded: &[u8]) -> Result<StreamPosition, PoolFailure> {
         assert!(self.fits_record(encoded), "an install of {} bytes", encoded.len());
+        if encoded.len() <= INLINE_BYTES_MAX {
+            return self.append_control(RecordKind::Install, encoded).await;
+        }
         let (class, kind) = (SpaceClass::Control, RecordKind::Install);
-        let appended = if encoded.len() <= INLINE_BYTES_MAX {
-            self.append_or_wait(class, kind, encoded, None, &[]).await?
-        } else {
-            let mut padded = AlignedBuf::zeroed(encoded.len().next_multiple_of(BLOCK_SIZE));
-            padded[..encoded.len()].copy_from_slice(encoded);
-            let payload = padded.freeze();
-            let crcs: Vec<u32> = block_crcs(&payload).collect();
-            let body = (encoded.len() as u64).to_le_bytes();
-            let appended = self.append_or_wait(class, kind, &body, Some(payload), &crcs).await?;
-            // Nothing refers to this payload once a checkpoint holds the state.
-            self.shared.streams.segments().mark_dead(appended.place, crcs.len() as u32);
-            appended
-        };
+        let body = (encoded.len() as u64).to_le_bytes();
+        let appended = self.append_or_wait(class, kind, &body, Some(padded(encoded)), &[]).await?;
+        // Nothing refers to this payload once a checkpoint holds the state.
+        let blocks = encoded.len().div_ceil(BLOCK_SIZE) as u32;
+        self.shared.streams.segments().mark_dead(appended.place, blocks);
         Ok(appended.at)
     }
 
@@ -53,16 +47,10 @@ impl ReplicaInner {
         resync.note_installed();
         self.inherited.hide_all(&resync.hidden());
         self.switch_snapshots(snapshots, resync.from_empty.then_some(&*resync.map));
-        let held = self.log().get(state.applied.index).map(|slot| slot.entry.log_id);
-        if held != Some(state.applied) {
-            // The log diverges or is too short, so drop all of it. Purge the applied entries
-            // instead of voiding them: the map still uses their payload wherever the resync changed
-            // nothing.
-            if let Some(applied) = self.applied.id() {
-                self.purge_index(applied);
-            }
-            let purged = self.log().purged();
-            self.truncate_index(purged);
+        if self.log().find(state.applied).is_none() {
+            // The log diverges or is too short, so drop all of it. The map still uses the payload
+            // of applied entries wherever the resync changed nothing.
+            self.clear_index();
         }
         self.purge_index(state.applied);
         let (id, membership) = (Some(state.applied), state.membership.clone());
@@ -85,15 +73,10 @@ impl ReplicaInner {
     async fn drain_into_map(&self, in_turn: bool) -> Result<(), ResyncError> {
         let Some(resync) = self.resync.current() else { return Ok(()) };
         assert!(resync.is_installed());
-        let damaged = ResyncError::Damaged(self.descriptor.replica);
         if resync.is_damaged() {
             self.lose_resync();
-            return Err(damaged);
+            return Err(ResyncError::Damaged(self.descriptor.replica));
         }
-        let problem = |error: MapError| {
-            self.note_resync_damage(&resync, &error);
-            damaged.clone()
-        };
         if resync.from_empty {
             let old = self.replace_map(resync.map.clone());
             self.resync.end();
@@ -106,7 +89,7 @@ impl ReplicaInner {
             return Ok(());
         }
         // Settle first, so that this map frees nothing that the replica's map has taken over.
-        resync.map.settle().await.map_err(problem)?;
+        resync.map.settle().await.map_err(|error| self.resync_error(&resync, &error))?;
         self.move_changes(&resync, in_turn).await?;
         if !self.resync.is(&resync) {
             // Another task found the resync damaged meanwhile.
@@ -118,6 +101,11 @@ impl ReplicaInner {
         Ok(())
     }
 
+    fn resync_error(&self, resync: &Rc<ResyncState>, error: &MapError) -> ResyncError {
+        self.note_resync_damage(resync, error);
+        ResyncError::Damaged(self.descriptor.replica)
+    }
+
     async fn move_changes(
         &self,
         resync: &Rc<ResyncState>,
@@ -127,10 +115,8 @@ impl ReplicaInner {
         while resync.moved() != ALL {
             // Take one range at a time. Otherwise the cleaner could move its blocks while the next
             // range is read from disk, and the map would get their old places.
-            let step = resync.map.next_versions(resync.moved()).await.map_err(|error| {
-                self.note_resync_damage(resync, &error);
-                ResyncError::Damaged(self.descriptor.replica)
-            })?;
+            let step = resync.map.next_versions(resync.moved()).await;
+            let step = step.map_err(|error| self.resync_error(resync, &error))?;
             if !self.resync.is(resync) {
                 // Whoever abandoned the resync relies on `moved` as it was then.
                 return Ok(self.alive()?);

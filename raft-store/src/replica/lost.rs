@@ -16,16 +16,17 @@ use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 
-use ballast_block::{BlockRange, Feature, ReplicaId, Sequence};
+use ballast_block::{BlockRange, Feature, ReplicaId, Sequence, SnapshotId};
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::limits::SHELVES_MAX;
 use ballast_extent_map::{
-    ExtentMap, Loss, LostBlocks, MapError, PageSubject, RANGE_BLOCKS, snapshots_in,
+    ExtentMap, Loss, LostBlocks, MapError, PageSubject, RANGE_BLOCKS, RunContent, snapshots_in,
 };
 
-use crate::pool::shared::{Shared, count};
+use crate::pool::shared::Shared;
 use crate::pool::unused_maps::Owns;
 use crate::replica::core::{Map, ReplicaInner};
+use crate::replica::read::ReadTarget;
 use crate::replica::saved::ReplicaV1;
 use crate::replica::staged::ResyncState;
 use crate::replica::{ReadError, Replica};
@@ -166,7 +167,7 @@ impl ReplicaInner {
         }
         let lost = self.alive().is_ok().then(|| self.map().lose(first, at, may_return));
         let Some((blocks, loss)) = lost.flatten() else { return };
-        count(&self.shared.counters.damaged_pages, 1);
+        self.shared.counters.borrow_mut().damaged_pages += 1;
         self.lose(blocks, loss);
         tracing::error!(replica = %self.descriptor.replica, %error, ?loss,
             "part of the extent map is lost");
@@ -188,7 +189,7 @@ impl ReplicaInner {
         if !is_damage || is_known || !self.resync.is(resync) || self.shared.check().is_err() {
             return;
         }
-        count(&self.shared.counters.damaged_pages, 1);
+        self.shared.counters.borrow_mut().damaged_pages += 1;
         tracing::error!(replica = %self.descriptor.replica, %error, "changes of a resync are lost");
         match resync.is_installed() {
             true => self.lose_resync(),
@@ -252,7 +253,7 @@ impl ReplicaInner {
         // Last, so that the losses are judged by the head as it is now.
         let newest = self.map().sequences(None, range).await?;
         let is_unchanged = |nth: usize| newest[nth] != Sequence(0) && Some(newest[nth]) <= at;
-        let trusts_any = self.shared.streams.env().is_planted(PlantedBug::OlderVersionForLost);
+        let trusts_any = self.is_planted(PlantedBug::OlderVersionForLost);
         let mut unknown = vec![None; sequences.len()];
         for (blocks, loss) in self.losses.of(at, range.start..range.end()) {
             let newest_lost = if trusts_any { Sequence(0) } else { loss.upto };
@@ -377,7 +378,69 @@ pub(crate) async fn load_map(
     };
     for error in errors {
         tracing::error!(%replica, %error, "part of the extent map is lost");
-        count(&shared.counters.damaged_pages, 1);
+        shared.counters.borrow_mut().damaged_pages += 1;
     }
     Some((map, lost))
+}
+
+/// A block that one replica's own map has lost. That map may be a base's.
+#[derive(Clone)]
+pub struct LostBlock {
+    pub replica: Replica,
+    /// Its snapshot that lacks the block; `None` is the head.
+    pub snapshot: Option<SnapshotId>,
+    pub block: u64,
+}
+
+impl LostBlock {
+    /// The first block in `range` of the head, or of a snapshot, that `replica` or a base has
+    /// lost. A snapshot or a base that is not here has lost nothing: it may still come.
+    pub async fn first(
+        replica: &Replica,
+        snapshot: Option<SnapshotId>,
+        range: BlockRange,
+    ) -> Option<Self> {
+        let mut left = range;
+        while left.count > 1 {
+            let half = BlockRange::new(left.start, left.count / 2);
+            left = match layer_with_loss(&replica.inner, snapshot, half).await {
+                Some(_) => half,
+                None => BlockRange::new(half.end(), left.count - half.count),
+            };
+        }
+        let (inner, snapshot) = layer_with_loss(&replica.inner, snapshot, left).await?;
+        Some(Self { replica: Replica { inner }, snapshot, block: left.start })
+    }
+
+    /// Whether that map lacks the block now.
+    pub async fn is_lost(&self) -> bool {
+        let range = BlockRange::new(self.block, 1);
+        let runs = self.replica.inner.runs(target_of(self.snapshot), range).await;
+        matches!(runs, Err(ReadError::MapLost(_)))
+    }
+}
+
+fn target_of(snapshot: Option<SnapshotId>) -> ReadTarget {
+    snapshot.map_or(ReadTarget::Head, ReadTarget::Snapshot)
+}
+
+/// The topmost replica and snapshot that a read of `range` needs, and that has lost some of it.
+async fn layer_with_loss(
+    replica: &Rc<ReplicaInner>,
+    snapshot: Option<SnapshotId>,
+    range: BlockRange,
+) -> Option<(Rc<ReplicaInner>, Option<SnapshotId>)> {
+    let runs = match replica.runs(target_of(snapshot), range).await {
+        Err(ReadError::MapLost(_)) => return Some((replica.clone(), snapshot)),
+        runs => runs.ok()?,
+    };
+    let (base, holder) = replica.base()?;
+    for run in runs.into_iter().filter(|run| run.what == RunContent::Inherited) {
+        let inherited = BlockRange::new(run.start, run.count);
+        let found = Box::pin(layer_with_loss(&holder, Some(base.snapshot), inherited)).await;
+        if found.is_some() {
+            return found;
+        }
+    }
+    None
 }

@@ -17,18 +17,16 @@ mod condition;
 pub(crate) mod core;
 mod doubt;
 pub(crate) mod excerpts;
-mod find_lost;
 mod forced;
 mod health;
 pub(crate) mod held;
 mod hidden;
 mod install;
 pub(crate) mod lost;
-mod parts;
+pub(crate) mod parts;
 pub(crate) mod read;
 mod read_ahead;
 pub(crate) mod record;
-mod remains;
 mod repair;
 mod resync;
 mod rewrite;
@@ -40,16 +38,14 @@ mod snapshots;
 pub(crate) mod staged;
 mod suspicion;
 mod term_history;
-mod torn;
 mod transfer;
-mod trims;
 mod types;
 pub(crate) mod unloaded;
 
 use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::{BlockRange, GroupId, Level, Payload, ReplicaId, Sequence};
+use ballast_block::{BlockRange, GroupId, Level, ReplicaId, Sequence};
 use ballast_extent_map::RunContent;
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
@@ -57,12 +53,12 @@ use openraft::storage::IOFlushed;
 pub use changed::Changed;
 pub use condition::Condition;
 pub use excerpts::Excerpt;
-pub use find_lost::LostBlock;
 pub use forced::{recoveries, rewinds, rewound};
 pub use held::HeldBase;
 pub use hidden::{Hidden, HiddenV1};
+pub use lost::LostBlock;
 pub use record::SnapshotV1;
-pub use remains::Remains;
+pub use repair::Remains;
 pub use resync::Resync;
 pub use rewrite::{Goal, Piece, Work};
 pub use salvage::Salvaged;
@@ -81,19 +77,15 @@ pub use ballast_extent_map::{DiffCursor, LostBlocks};
 use crate::log::Log;
 use crate::pool::turns::Turns;
 use crate::pool::{PoolFailure, ReplicaDescriptor};
+use crate::stream::StreamId;
 use crate::types::{Entry, EntryPayload, LogId, Membership, StoredMembership, log_id};
 use core::ReplicaInner;
 use read::ReadTarget;
 
 /// One group's copy on this pool. A cheap handle: clones share everything.
+#[derive(Clone)]
 pub struct Replica {
     pub(crate) inner: Rc<ReplicaInner>,
-}
-
-impl Clone for Replica {
-    fn clone(&self) -> Self {
-        Self { inner: self.inner.clone() }
-    }
 }
 
 impl Replica {
@@ -112,10 +104,6 @@ impl Replica {
     /// The cluster's feature level: the highest that all peers are known to understand.
     pub fn cluster_level(&self) -> Level {
         self.inner.shared.cluster_level.get()
-    }
-
-    pub fn condition(&self) -> Condition {
-        self.inner.condition()
     }
 
     /// Whether it may vote and have its acks counted.
@@ -190,7 +178,7 @@ impl Replica {
     }
 
     pub fn log(&self) -> Log {
-        Log::new(self.clone())
+        Log { replica: self.clone() }
     }
 
     /// The last entry of its log, durable or not.
@@ -211,7 +199,10 @@ impl Replica {
     /// Waits until the current log is durable. Returns whether the log has any entry, purged or
     /// not.
     pub async fn settle_log(&self) -> Result<bool, PoolFailure> {
-        self.inner.settle_log().await
+        self.inner.alive()?;
+        let shared = &self.inner.shared;
+        shared.durable(StreamId::Hot, shared.streams.position(StreamId::Hot)).await?;
+        Ok(self.last().is_some())
     }
 
     /// Durably writes the group's first entry, unless the log has already begun. Call it only while
@@ -270,32 +261,6 @@ impl Replica {
         self.inner.applied.replace_source(Some(source));
     }
 
-    /// Applies the entry of writes at `id`. The map points at each write's payload, under its
-    /// sequence. That of a write without one, which the layer above refused, is dead. Memory only.
-    ///
-    /// # Panics
-    /// When `id` is not so many writes in the log, or not above what is applied: a bug of the
-    /// caller.
-    pub fn apply_writes(&self, id: LogId, sequences: &[Option<Sequence>]) {
-        self.inner.apply_writes(id, sequences);
-    }
-
-    /// Applies a trim at `id`. Memory only, whatever its length.
-    pub fn apply_trim(&self, id: LogId, sequence: Sequence, start: u64, count: u64) {
-        self.inner.apply_trim(id, sequence, start, count);
-    }
-
-    /// Applies an entry that has no extents: blank, membership, control. `sequence` is the volume's
-    /// new sequence, if the entry changed it.
-    pub fn apply_other(
-        &self,
-        id: LogId,
-        membership: Option<Membership>,
-        sequence: Option<Sequence>,
-    ) {
-        self.inner.apply_other(id, membership, sequence);
-    }
-
     /// The payload of the retained entries with these indexes, in bytes.
     pub fn payload_bytes(&self, indexes: std::ops::Range<u64>) -> u64 {
         let log = self.inner.log();
@@ -314,16 +279,6 @@ impl Replica {
 
     pub fn membership(&self) -> StoredMembership {
         self.inner.applied.membership()
-    }
-
-    /// Waits until the map has memory for the entry's changes (back-pressure). Call it before
-    /// applying each entry, with no await in between: the replica may be dropped while entries read
-    /// from its log are waiting.
-    ///
-    /// # Errors
-    /// [`PoolFailure`]: nothing may be applied any more.
-    pub async fn ready_to_apply(&self, entry: &Entry) -> Result<(), PoolFailure> {
-        self.inner.ready_to_apply(entry).await
     }
 
     /// Waits until the maps have memory for more unmerged changes (back-pressure).
@@ -348,19 +303,6 @@ impl Replica {
         let _in_flight = self.inner.read_ahead(ReadTarget::Head, range).await;
         self.inner.check_readable()?;
         self.inner.read(ReadTarget::Head, range).await
-    }
-
-    /// Reads exactly the block version `wanted`, for a peer that is repairing its copy. Returns
-    /// `None` if this replica does not have that version.
-    pub async fn read_record(&self, wanted: DamagedBlock) -> Result<Option<Payload>, ReadError> {
-        self.inner.read_record(wanted).await
-    }
-
-    /// Replaces the bytes of a damaged block by `payload` (one block), wherever its record is by
-    /// now; nothing happens if it was overwritten meanwhile. Returns when it is readable; it is
-    /// durable with the next checkpoint, which the keeper makes within seconds.
-    pub async fn repair(&self, damaged: DamagedBlock, payload: Payload) -> Result<(), RepairError> {
-        self.inner.repair(damaged, payload).await
     }
 
     /// Takes the damaged blocks that the cleaner found since the last call. They are to be
@@ -417,15 +359,15 @@ impl Replica {
     /// The same, for a caller that asks every replica. `all` is what they retain together.
     pub fn purge_target_among(&self, bytes: u64, all: u64) -> Option<LogId> {
         let (bytes, horizon) = self.inner.shared.retention(bytes, all);
-        let covered = self.inner.checkpointed.applied().min(self.applied());
+        let covered = self.inner.checkpointed().applied.min(self.applied());
         self.inner.log().purge_target(bytes, horizon, covered)
     }
 
     /// The last applied entry in the last durable checkpoint, and the membership as of that entry.
     /// `None` until a checkpoint covers an entry of this replica.
     pub fn checkpointed(&self) -> Option<(LogId, StoredMembership)> {
-        let id = self.inner.checkpointed.applied()?;
-        Some((id, self.inner.checkpointed.membership()))
+        let covered = self.inner.checkpointed();
+        Some((covered.applied?, covered.membership.clone()))
     }
 
     /// Ids of retained entries whose payload is damaged here: fetch them from a peer (hazard
@@ -439,10 +381,5 @@ impl Replica {
     pub fn damaged_entry_after(&self, prev: LogId) -> Option<LogId> {
         let log = self.inner.log();
         log.get(prev.index + 1).filter(|slot| slot.damaged).map(|slot| slot.entry.log_id)
-    }
-
-    /// Gives a damaged retained entry its payload back. Durable when it returns.
-    pub async fn repair_entry(&self, id: LogId, payload: Payload) -> Result<(), RepairError> {
-        self.inner.repair_entry(id, payload).await
     }
 }

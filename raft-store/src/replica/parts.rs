@@ -1,4 +1,4 @@
-//! The small parts of a replica's state. Each keeps its fields to itself, and none does I/O.
+//! The small parts of a replica's state. Each keeps its cells to itself, and none does I/O.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -157,32 +157,12 @@ impl Inherited {
     }
 }
 
-/// The replica in the last durable checkpoint.
+/// The replica as a checkpoint has it.
 #[derive(Default)]
 pub(crate) struct Checkpointed {
-    applied: Cell<Option<LogId>>,
-    membership: RefCell<StoredMembership>,
-    snapshots: RefCell<Rc<Snapshots>>,
-}
-
-impl Checkpointed {
-    pub fn set(&self, applied: Option<LogId>, members: StoredMembership, names: Rc<Snapshots>) {
-        self.applied.set(applied);
-        self.membership.replace(members);
-        self.snapshots.replace(names);
-    }
-
-    pub fn applied(&self) -> Option<LogId> {
-        self.applied.get()
-    }
-
-    pub fn membership(&self) -> StoredMembership {
-        self.membership.borrow().clone()
-    }
-
-    pub fn has_snapshot(&self, id: SnapshotId) -> bool {
-        self.snapshots.borrow().contains_key(&id)
-    }
+    pub applied: Option<LogId>,
+    pub membership: StoredMembership,
+    pub snapshots: Rc<Snapshots>,
 }
 
 /// The snapshots that are complete here, by name. The map holds the sequence of each.

@@ -16,7 +16,6 @@ use ballast_block::{BlockRange, Payload, Sequence, SnapshotId};
 use ballast_extent_map::{BlockVersion, MapError, Place, Run, RunContent};
 use futures_util::future::{join, join_all};
 
-use crate::pool::shared::count;
 use crate::replica::core::ReplicaInner;
 use crate::replica::{DamagedBlock, ReadContent, ReadError, ReadPart, Source};
 
@@ -81,7 +80,7 @@ impl ReplicaInner {
         }
         let Some((replica, blocks)) = damaged else { return Ok(answer) };
         if replica == self.descriptor.replica {
-            count(&self.shared.counters.damaged_blocks, blocks.len() as u64);
+            self.shared.counters.borrow_mut().damaged_blocks += blocks.len() as u64;
         }
         Err(ReadError::Damaged { replica, blocks })
     }
@@ -171,10 +170,7 @@ impl ReplicaInner {
     ) -> Result<(), ReadError> {
         self.knows(0, 0)?;
         let unknown = self.unknown_in(at, range).await.map_err(|error| self.map_error(&error))?;
-        match unknown.iter().all(Option::is_none) {
-            true => Ok(()),
-            false => Err(ReadError::MapLost(self.descriptor.replica)),
-        }
+        unknown.iter().all(Option::is_none).ok_or(ReadError::MapLost(self.descriptor.replica))
     }
 
     /// Fails unless the map has lost nothing of blocks `start..end` of the head.
@@ -199,10 +195,7 @@ impl ReplicaInner {
     }
 
     pub(crate) fn check_readable(&self) -> Result<(), ReadError> {
-        match self.is_partly_resynced() {
-            true => Err(ReadError::PartlyResynced(self.descriptor.replica)),
-            false => Ok(()),
-        }
+        (!self.is_partly_resynced()).ok_or(ReadError::PartlyResynced(self.descriptor.replica))
     }
 
     pub(crate) fn map_error(&self, error: &MapError) -> ReadError {
@@ -248,10 +241,10 @@ impl ReplicaInner {
         if let Some(payload) = cached.or_else(|| shared.payload_in_memory(place, blocks))
             && bad_blocks(&payload, crcs).is_empty()
         {
-            count(&shared.counters.read_memory_bytes, bytes as u64);
+            shared.counters.borrow_mut().read_memory_bytes += bytes as u64;
             return Ok((payload, Vec::new()));
         }
-        count(&shared.counters.read_disk_bytes, bytes as u64);
+        shared.counters.borrow_mut().read_disk_bytes += bytes as u64;
         let (payload, bad) = self.read_from_disk(place, crcs).await?;
         if bad.is_empty() {
             let charge = BufferPool::capacity_of(bytes);
@@ -281,10 +274,8 @@ impl ReplicaInner {
         crcs: &[u32],
     ) -> Result<(Payload, BadBlocks), ReadError> {
         let blocks = crcs.len() as u32;
-        let buffer = self.shared.streams.buffers().get(crcs.len() * BLOCK_SIZE);
-        match self.shared.streams.read_blocks(place, blocks, buffer).await {
-            Ok(buffer) => {
-                let payload = buffer.freeze();
+        match self.shared.streams.read_blocks(place, blocks).await {
+            Ok(payload) => {
                 let bad = bad_blocks(&payload, crcs);
                 Ok((payload, bad))
             }
@@ -305,8 +296,7 @@ impl ReplicaInner {
         let mut whole = self.shared.streams.buffers().get(crcs.len() * BLOCK_SIZE);
         let mut bad = Vec::new();
         for (nth, &crc) in crcs.iter().enumerate() {
-            let buffer = self.shared.streams.buffers().get(BLOCK_SIZE);
-            match self.shared.streams.read_blocks(place.plus(nth as u64), 1, buffer).await {
+            match self.shared.streams.read_blocks(place.plus(nth as u64), 1).await {
                 Ok(block) if crc32(&block) == crc => {
                     whole[nth * BLOCK_SIZE..][..BLOCK_SIZE].copy_from_slice(&block);
                 }

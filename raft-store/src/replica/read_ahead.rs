@@ -14,7 +14,7 @@ use ballast_extent_map::{Run, RunContent};
 use futures_util::future::join_all;
 use tokio::sync::Notify;
 
-use crate::pool::shared::{Counted, count};
+use crate::pool::shared::Counted;
 use crate::replica::core::ReplicaInner;
 use crate::replica::read::ReadTarget;
 
@@ -125,10 +125,9 @@ impl ReplicaInner {
         if is_cached || shared.payload_in_memory(first, request.min(run.count)).is_some() {
             return;
         }
-        count(&shared.counters.read_ahead_bytes, bytes as u64);
-        let buffer = shared.streams.buffers().get(bytes);
-        if let Ok(buffer) = shared.streams.read_blocks(first, run.count, buffer).await {
-            let (payload, charge) = (buffer.freeze(), BufferPool::capacity_of(bytes));
+        shared.counters.borrow_mut().read_ahead_bytes += bytes as u64;
+        if let Ok(payload) = shared.streams.read_blocks(first, run.count).await {
+            let charge = BufferPool::capacity_of(bytes);
             shared.read_cache.borrow_mut().offer(key, &payload, charge);
             shared.windows.borrow_mut().put(key, payload, charge);
         }

@@ -15,7 +15,6 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
-use std::time::Duration;
 
 use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;
@@ -25,7 +24,7 @@ use ballast_extent_map::{ExtentMap, Lacks};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::limits::KEEPER_PERIOD_MS;
+use crate::limits::KEEPER_PERIOD;
 use crate::pool::PoolFailure;
 use crate::replica::core::Map;
 use crate::replica::held::{has_lost_more_than, hold_needed, needs_more_than};
@@ -64,7 +63,7 @@ impl Resync {
     /// replica had applied when the resync began.
     pub fn expect(&self, offered: &Snapshots, hidden: &Hidden, upto: Sequence) {
         let (inner, mut expected) = (&self.replica.inner, self.expected.borrow_mut());
-        let is_late = inner.shared.streams.env().is_planted(PlantedBug::SnapshotsAfterVersions);
+        let is_late = inner.is_planted(PlantedBug::SnapshotsAfterVersions);
         let mut snapshots = offered.clone();
         self.state.hide_all(hidden);
         if self.is_in_place() {
@@ -163,14 +162,10 @@ impl Resync {
             }
         }
         if let Some(at) = end {
-            let durable = inner.shared.streams.durable(StreamId::Cold, at).await;
-            durable.map_err(PoolFailure::from)?;
+            inner.shared.durable(StreamId::Cold, at).await?;
         }
         inner.wait_for_map_memory().await?;
-        match self.state.is_damaged() {
-            true => Err(ResyncError::Damaged(self.replica.id())),
-            false => Ok(()),
-        }
+        (!self.state.is_damaged()).ok_or(ResyncError::Damaged(self.replica.id()))
     }
 
     /// Switches map, applied id, membership, state, purged id and log at once, durably. The layer
@@ -203,8 +198,7 @@ impl Resync {
         if inner.fits_record(&encoded) {
             let at = inner.append_install(&encoded).await?;
             inner.switch(&state, &snapshots, &self.state);
-            let durable = inner.shared.streams.durable(StreamId::Hot, at).await;
-            durable.map_err(PoolFailure::from)?;
+            inner.shared.durable(StreamId::Hot, at).await?;
         } else {
             // The state is too long for a record. A checkpoint holds it anyway, so use one as the
             // switch. Nothing is appended or acknowledged on the new state before this returns.
@@ -290,7 +284,6 @@ impl Resync {
         crcs: &[u32],
     ) -> Result<Appended, ResyncError> {
         let inner = &self.replica.inner;
-        let period = Duration::from_millis(KEEPER_PERIOD_MS);
         loop {
             inner.alive()?;
             match inner.try_append_cold(SpaceClass::Normal, body, payload.clone(), crcs) {
@@ -304,7 +297,7 @@ impl Resync {
                 Err(AppendError::OutOfSpace { .. }) => tokio::select! {
                     biased;
                     () = inner.shared.wait_for_space() => {}
-                    () = inner.shared.streams.env().sleep(period) => {}
+                    () = inner.shared.streams.env().sleep(KEEPER_PERIOD) => {}
                 },
             }
         }

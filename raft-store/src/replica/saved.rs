@@ -246,8 +246,6 @@ pub(crate) struct ResyncV1 {
 /// A checkpoint body that can't be understood: the pool is refused.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub(crate) enum DecodeSavedError {
-    #[error("checkpoint body is not readable: {0}")]
-    Protobuf(#[from] prost::DecodeError),
     #[error("checkpoint body has an unreadable log entry: {0}")]
     Entry(#[from] DecodeEntryError),
     #[error("packed log entries are cut short")]

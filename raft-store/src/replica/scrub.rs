@@ -14,7 +14,7 @@ use ballast_extent_map::{DiffRun, Place};
 use futures_util::future::join_all;
 
 use crate::limits::SCRUB_READ_BYTES;
-use crate::pool::shared::{Shared, count};
+use crate::pool::shared::Shared;
 use crate::replica::core::ReplicaInner;
 use crate::replica::read::bad_blocks;
 use crate::replica::{DamagedBlock, ReadError, Replica};
@@ -95,13 +95,56 @@ impl Replica {
         end: u64,
         patience: Duration,
     ) -> Result<Scrubbed, ReadError> {
-        self.inner.scrub(from, end, patience).await
+        let inner = &self.inner;
+        inner.shared.give_way(patience).await;
+        let pages = inner.map().check_pages(from).await;
+        let pages = pages.map_err(|error| inner.map_error(&error))?;
+        if pages.renewed > 0 {
+            inner.shared.counters.borrow_mut().damaged_pages += pages.renewed;
+            tracing::error!(replica = %self.id(), from, count = pages.renewed,
+                "map pages are damaged on disk; rewriting them from memory");
+            inner.shared.checkpoint().await.map_err(|error| ReadError::Disk {
+                replica: self.id(),
+                problem: error.to_string(),
+            })?;
+        }
+        // A MiB with a long history is scrubbed piece by piece.
+        let (end, history) = inner.history(from, end).await?;
+        let (mut bytes, mut damaged) = inner.check_runs(&history, patience).await?;
+        let (stretch, runs) = inner.stretch(from, end).await?;
+        let (more_bytes, more) = inner.check_runs(&runs, patience).await?;
+        bytes += pages.bytes + more_bytes;
+        damaged.extend(more);
+        if !damaged.is_empty() {
+            inner.shared.counters.borrow_mut().damaged_blocks += damaged.len() as u64;
+            tracing::error!(replica = %self.id(), blocks = ?damaged,
+                "scrub found damaged blocks");
+        }
+        Ok(Scrubbed { stretch, bytes, damaged, renewed_pages: pages.renewed })
     }
 
     /// Verifies the payload of some retained log entries, from index `from` on, and marks the
     /// damaged ones.
     pub async fn scrub_log(&self, from: u64, patience: Duration) -> Result<ScrubbedLog, ReadError> {
-        self.inner.scrub_log(from, patience).await
+        let inner = &self.inner;
+        inner.knows(0, 0)?;
+        let (entries, chunks, next) = inner.some_entries(from);
+        let mut seen = ScrubbedLog { next, bytes: bytes_of(&chunks), damaged: 0 };
+        let places: Vec<Place> = chunks.iter().map(|chunk| chunk.first).collect();
+        let bad = inner.damaged_on_disk(chunks, patience).await?;
+        let mut log = inner.log_mut();
+        for number in bad.into_iter().map(|(number, _)| number) {
+            let id = entries[number];
+            // The entry may have been purged or moved meanwhile.
+            if let Some(slot) =
+                log.find_mut(id).filter(|slot| !slot.damaged && slot.place == places[number])
+            {
+                slot.damaged = true;
+                seen.damaged += 1;
+                tracing::error!(replica = %self.id(), %id, "log entry is damaged");
+            }
+        }
+        Ok(seen)
     }
 }
 
@@ -126,34 +169,6 @@ impl ReplicaInner {
         });
         let written = written.collect();
         Ok((Stretch { next, applied, written }, runs))
-    }
-
-    async fn scrub(&self, from: u64, end: u64, patience: Duration) -> Result<Scrubbed, ReadError> {
-        self.shared.give_way(patience).await;
-        let pages = self.map().check_pages(from).await;
-        let pages = pages.map_err(|error| self.map_error(&error))?;
-        if pages.renewed > 0 {
-            count(&self.shared.counters.damaged_pages, pages.renewed);
-            tracing::error!(replica = %self.descriptor.replica, from, count = pages.renewed,
-                "map pages are damaged on disk; rewriting them from memory");
-            self.shared.checkpoint().await.map_err(|error| ReadError::Disk {
-                replica: self.descriptor.replica,
-                problem: error.to_string(),
-            })?;
-        }
-        // A MiB with a long history is scrubbed piece by piece.
-        let (end, history) = self.history(from, end).await?;
-        let (mut bytes, mut damaged) = self.check_runs(&history, patience).await?;
-        let (stretch, runs) = self.stretch(from, end).await?;
-        let (more_bytes, more) = self.check_runs(&runs, patience).await?;
-        bytes += pages.bytes + more_bytes;
-        damaged.extend(more);
-        if !damaged.is_empty() {
-            count(&self.shared.counters.damaged_blocks, damaged.len() as u64);
-            tracing::error!(replica = %self.descriptor.replica, blocks = ?damaged,
-                "scrub found damaged blocks");
-        }
-        Ok(Scrubbed { stretch, bytes, damaged, renewed_pages: pages.renewed })
     }
 
     /// The next blocks from `from` on that only snapshots show, and the block up to which that is
@@ -191,8 +206,7 @@ impl ReplicaInner {
         let streams = &self.shared.streams;
         let _pins: Vec<_> = chunks.iter().map(|chunk| streams.pin_segment(chunk.first)).collect();
         let is_intact = async |Chunk { first, crcs }: &Chunk| {
-            let buffer = streams.buffers().get(crcs.len() * BLOCK_SIZE);
-            let read = streams.read_blocks(*first, crcs.len() as u32, buffer).await;
+            let read = streams.read_blocks(*first, crcs.len() as u32).await;
             read.is_ok_and(|bytes| bad_blocks(&bytes, crcs).is_empty())
         };
         let mut intact = Vec::with_capacity(chunks.len());
@@ -212,26 +226,6 @@ impl ReplicaInner {
             damaged.extend(bad.into_iter().map(|nth| (number, nth)));
         }
         Ok(damaged)
-    }
-
-    async fn scrub_log(&self, from: u64, patience: Duration) -> Result<ScrubbedLog, ReadError> {
-        self.knows(0, 0)?;
-        let (entries, chunks, next) = self.some_entries(from);
-        let mut seen = ScrubbedLog { next, bytes: bytes_of(&chunks), damaged: 0 };
-        let places: Vec<Place> = chunks.iter().map(|chunk| chunk.first).collect();
-        let bad = self.damaged_on_disk(chunks, patience).await?;
-        let mut log = self.log_mut();
-        for number in bad.into_iter().map(|(number, _)| number) {
-            let id = entries[number];
-            let slot = log.get_mut(id.index).filter(|slot| slot.entry.log_id == id);
-            // The entry may have been purged or moved meanwhile.
-            if let Some(slot) = slot.filter(|slot| !slot.damaged && slot.place == places[number]) {
-                slot.damaged = true;
-                seen.damaged += 1;
-                tracing::error!(replica = %self.descriptor.replica, %id, "log entry is damaged");
-            }
-        }
-        Ok(seen)
     }
 
     /// Collects one read's worth of writes from index `from` on, skipping those known to be

@@ -12,7 +12,7 @@ use ballast_env::clock::Instant;
 use ballast_extent_map::{Move, PageAddress, Place, RANGE_BLOCKS, Shelf, ShelvedPage};
 use prost::Message;
 
-use crate::limits::KEEPER_PERIOD_MS;
+use crate::limits::KEEPER_PERIOD;
 use crate::pool::shared::Shared;
 use crate::replica::core::{Map, ReplicaInner};
 
@@ -107,9 +107,8 @@ impl Backoff {
     }
 
     pub fn note_failure(&mut self, now: Instant) {
-        let least = Duration::from_millis(KEEPER_PERIOD_MS);
         let most = Duration::from_secs(REREAD_PAUSE_SECONDS_MAX);
-        self.pause = (2 * self.pause).clamp(least, most);
+        self.pause = (2 * self.pause).clamp(KEEPER_PERIOD, most);
         self.due = now.after(self.pause);
     }
 }

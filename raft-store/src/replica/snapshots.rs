@@ -39,7 +39,24 @@ pub struct SnapshotChange {
 impl Replica {
     /// Applies the entry at `id`, which cuts or deletes snapshots. Memory only.
     pub fn apply_snapshot_change(&self, id: LogId, change: &SnapshotChange) {
-        self.inner.apply_snapshot_change(id, change);
+        let inner = &self.inner;
+        let (map, at) = (inner.map(), inner.applied.sequence());
+        if !change.cut.is_empty() && (map.has_snapshot(at) || Some(at) >= inner.newest_in_place()) {
+            map.add_snapshot(at);
+            inner.snapshots.change(|names| names.extend(change.cut.iter().map(|&id| (id, at))));
+            if let Some(resync) = inner.resync.current() {
+                resync.note_snapshot_cut();
+            }
+        }
+        if !change.delete.is_empty() {
+            hold_needed(inner, |id, _| change.delete.contains(&id));
+            inner.snapshots.change(|names| names.retain(|id, _| !change.delete.contains(id)));
+            inner.drop_unnamed();
+        }
+        if let Some(sequence) = change.end {
+            inner.unmap(sequence, 0, u64::MAX);
+        }
+        inner.advance(id, change.end);
     }
 
     pub fn snapshots(&self) -> Snapshots {
@@ -100,7 +117,7 @@ impl Replica {
     /// Makes a checkpoint, unless the last one has that snapshot or the replica does not. After a
     /// crash the snapshot is then there before any entry is applied (hazard **missing-base**).
     pub async fn save_snapshot(&self, id: SnapshotId) -> Result<(), CheckpointError> {
-        let is_saved = self.inner.checkpointed.has_snapshot(id);
+        let is_saved = self.inner.checkpointed().snapshots.contains_key(&id);
         match is_saved || !self.has_snapshot(id) {
             true => Ok(()),
             false => self.inner.shared.checkpoint().await,
@@ -116,26 +133,6 @@ impl ReplicaInner {
         let draining = self.resync.current().filter(|resync| resync.is_installed());
         let is_there = draining.is_none_or(|resync| !resync.from_empty && at <= resync.since);
         (is_there && !self.is_dropped()).then_some(at)
-    }
-
-    fn apply_snapshot_change(&self, id: LogId, change: &SnapshotChange) {
-        let (map, at) = (self.map(), self.applied.sequence());
-        if !change.cut.is_empty() && (map.has_snapshot(at) || Some(at) >= self.newest_in_place()) {
-            map.add_snapshot(at);
-            self.snapshots.change(|names| names.extend(change.cut.iter().map(|&id| (id, at))));
-            if let Some(resync) = self.resync.current() {
-                resync.note_snapshot_cut();
-            }
-        }
-        if !change.delete.is_empty() {
-            hold_needed(self, |id, _| change.delete.contains(&id));
-            self.snapshots.change(|names| change.delete.iter().for_each(|id| _ = names.remove(id)));
-            self.drop_unnamed();
-        }
-        if let Some(sequence) = change.end {
-            self.unmap(sequence, 0, u64::MAX);
-        }
-        self.advance(id, change.end);
     }
 
     /// The newest version that a resync in place has put into the map, or is about to.

@@ -10,14 +10,13 @@
 
 use ballast_block::Sequence;
 use ballast_env::planted::PlantedBug;
-use prost::Message;
 
 use super::core::ReplicaInner;
 use super::record::LogPointV1;
 use super::saved::SuspectV1;
 use super::{ClearSuspectError, Health, Replica, TermHistory};
 use crate::pool::PoolFailure;
-use crate::stream::{AppendError, Appended, RecordKind, SpaceClass, StreamId};
+use crate::stream::{AppendError, Appended, StreamId};
 use crate::types::{LogId, log_id, term_of};
 
 impl Health {
@@ -112,7 +111,7 @@ impl Replica {
     /// The history of the log's terms, including those that are not applied yet.
     pub fn term_history(&self) -> TermHistory {
         let inner = &self.inner;
-        if inner.shared.streams.env().is_planted(PlantedBug::OfferWithoutTerms) {
+        if inner.is_planted(PlantedBug::OfferWithoutTerms) {
             return TermHistory::default();
         }
         let (mut history, mut before) = (inner.applied.terms().clone(), self.applied());
@@ -146,7 +145,7 @@ impl Replica {
     /// here. If not, the logs may have forked in a term that the leader's `history` lacks, and only
     /// a full copy makes the replicas equal. The history must not [conflict](Self::conflicts_with).
     pub fn is_continued_by(&self, history: &TermHistory, upto: LogId) -> bool {
-        let committed = self.inner.log().committed().max(self.applied());
+        let committed = self.inner.log().committed.max(self.applied());
         // Below feature level 7, terms have no ids and a restart empties the history.
         self.inner.applied.terms().ids.is_empty()
             || self.applied_sequence() == Sequence(0)
@@ -160,10 +159,10 @@ impl Replica {
         history: &TermHistory,
         entries: impl Iterator<Item = LogId>,
     ) -> bool {
-        let committed = self.inner.log().committed().max(self.applied());
+        let committed = self.inner.log().committed.max(self.applied());
         let mut entries = history.entries().chain(entries);
-        let compares_ids = !history.ids.is_empty()
-            && !self.inner.shared.streams.env().is_planted(PlantedBug::TermIdsIgnored);
+        let compares_ids =
+            !history.ids.is_empty() && !self.inner.is_planted(PlantedBug::TermIdsIgnored);
         let fits = |committed, entry| self.inner.applied.terms().fits(committed, entry);
         committed.is_some_and(|committed| entries.any(|entry| !fits(committed, entry)))
             || compares_ids && self.term_history().contradicts(history)
@@ -180,9 +179,9 @@ impl Replica {
     ) -> bool {
         let log = self.inner.log();
         // A deposed leader need not have what was committed since. Only the vote tells one.
-        if log.vote().is_none_or(|vote| term < vote.leader_id.term)
+        if log.vote.is_none_or(|vote| term < vote.leader_id.term)
             || matches!(self.health(), Health::Suspect { vote_lost: true, .. })
-            || self.inner.shared.streams.env().is_planted(PlantedBug::ForkUnnoticed)
+            || self.inner.is_planted(PlantedBug::ForkUnnoticed)
         {
             return false;
         }
@@ -247,13 +246,19 @@ impl Replica {
         if durable < Some(commit) {
             return Err(ClearSuspectError::Behind { durable, commit });
         }
-        self.inner.health.clear();
-        self.inner.append_cleared();
+        self.inner.clear_suspicion();
         Ok(())
     }
 }
 
 impl ReplicaInner {
+    /// Ends every suspicion, and records that. Running out of space is harmless here: the next
+    /// checkpoint records it too.
+    pub fn clear_suspicion(&self) {
+        self.health.clear();
+        let _ = self.append_hint(LogPointV1 { cleared: true, ..LogPointV1::default() });
+    }
+
     /// Durably records the suspicion and the log's former end, if known.
     async fn keep_suspicion(&self) -> Result<(), PoolFailure> {
         let appended = loop {
@@ -264,19 +269,15 @@ impl ReplicaInner {
                 Err(AppendError::OutOfSpace { .. }) => self.shared.wait_for_space().await,
             }
         };
-        self.shared.streams.durable(StreamId::Hot, appended.at).await?;
-        Ok(())
+        self.shared.durable(StreamId::Hot, appended.at).await
     }
 
     /// Appends the suspicion. Recovery takes its `end` to cover all earlier records, so `end` is
     /// first raised to include the entries acknowledged since the leader reported it.
     fn append_suspicion(&self) -> Result<Appended, AppendError> {
-        let log = self.log();
-        self.health.raise_end(log.last().max(self.applied.id()));
+        self.health.raise_end(self.log().last().max(self.applied.id()));
         let suspect = SuspectV1::of(&self.health.loss());
         let tail_doubt = SuspectV1::of(&self.health.tail_doubt());
-        let point = LogPointV1::of(log.committed());
-        let body = LogPointV1 { suspect, tail_doubt, ..point }.encode_to_vec();
-        self.append(SpaceClass::Control, RecordKind::Committed, &body, None, &[])
+        self.append_hint(LogPointV1 { suspect, tail_doubt, ..LogPointV1::default() })
     }
 }

@@ -9,7 +9,6 @@ use ballast_extent_map::{DiffData, DiffRun, MapError, PinId};
 use futures_util::future::join_all;
 
 use crate::limits::HOLE_RECORD_BYTES;
-use crate::pool::shared::count;
 use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::{
     DamagedBlock, DiffChange, DiffCursor, DiffPage, DiffRecord, Hidden, LostBlocks, ReadError,
@@ -177,7 +176,7 @@ impl Replica {
         if damaged.is_empty() {
             return Ok(DiffPage { records, next, partly });
         }
-        count(&self.inner.shared.counters.damaged_blocks, damaged.len() as u64);
+        self.inner.shared.counters.borrow_mut().damaged_blocks += damaged.len() as u64;
         tracing::error!(replica = %self.id(), blocks = ?damaged,
             "blocks to be sent in a resync are damaged");
         Err(ReadError::Damaged { replica: self.id(), blocks: damaged })

@@ -9,9 +9,10 @@ use crate::pool::{CheckpointError, PoolFailure};
 use crate::types::{LogId, StoredMembership};
 
 /// Whether a replica's memory of what it acknowledged can be trusted (hazard **lost-log-tail**).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Health {
     /// It holds everything that it ever acknowledged.
+    #[default]
     Good,
     /// It may have lost acknowledged entries. Until `Replica::clear_suspect` succeeds it must not
     /// campaign or have its acks counted, and it votes only for logs that contain those entries.

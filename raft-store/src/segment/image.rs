@@ -1,5 +1,6 @@
 //! The table of segments as a checkpoint's body holds it.
 
+use bytes::{Buf, BufMut, TryGetError};
 use thiserror::Error;
 
 use super::table::{FrozenTable, Segment, SegmentState, SegmentTable};
@@ -37,7 +38,7 @@ impl FrozenTable {
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        out.extend(VERSION.to_le_bytes());
+        out.put_u32_le(VERSION);
         let stream_of = |segment: &Segment| match segment.state.used_for() {
             Some(SegmentUse::Stream(stream)) => Some(stream as u8),
             // The superblock lists the checkpoint's own segments.
@@ -48,15 +49,15 @@ impl FrozenTable {
             Some((number as u32, stream_of(segment)?, segment))
         });
         let used: Vec<_> = used.collect();
-        out.extend((used.len() as u32).to_le_bytes());
+        out.put_u32_le(used.len() as u32);
         for (number, stream, segment) in used {
-            out.extend(number.to_le_bytes());
-            out.extend(u32::from(stream).to_le_bytes());
-            out.extend(segment.generation.to_le_bytes());
-            out.extend(segment.sequence.to_le_bytes());
-            out.extend(segment.live_blocks.to_le_bytes());
+            out.put_u32_le(number);
+            out.put_u32_le(u32::from(stream));
+            out.put_u64_le(segment.generation);
+            out.put_u64_le(segment.sequence);
+            out.put_u32_le(segment.live_blocks);
             if segment.live_blocks > 0 {
-                segment.live.iter().for_each(|word| out.extend(word.to_le_bytes()));
+                segment.live.iter().for_each(|&word| out.put_u64_le(word));
             }
         }
     }
@@ -70,63 +71,37 @@ impl SegmentTable {
     /// Loads a checkpoint's table. Every segment in it counts as full, because streams continue in
     /// fresh segments.
     pub(crate) fn load(&self, bytes: &[u8]) -> Result<(), DecodeTableError> {
-        let mut input = Input { bytes, at: 0 };
-        let version = input.u32()?;
+        let mut input = bytes;
+        let damaged_before = |left: usize| DecodeTableError::Damaged(bytes.len() - left);
+        let cut = |error: TryGetError| damaged_before(error.available);
+        let version = input.try_get_u32_le().map_err(cut)?;
         if version != VERSION {
             return Err(DecodeTableError::NewerVersion(version));
         }
         let words = self.geometry().segment_blocks.div_ceil(64);
-        for _ in 0..input.u32()? {
-            let number = SegmentNumber(input.u32()?);
-            let stream = u8::try_from(input.u32()?).ok().and_then(StreamId::from_number);
-            let (generation, sequence) = (input.u64()?, input.u64()?);
-            let live_blocks = input.u32()?;
-            let damaged = DecodeTableError::Damaged(input.at);
-            let stream = stream.ok_or(damaged)?;
+        for _ in 0..input.try_get_u32_le().map_err(cut)? {
+            let number = SegmentNumber(input.try_get_u32_le().map_err(cut)?);
+            let stream = input.try_get_u32_le().map_err(cut)?;
+            let generation = input.try_get_u64_le().map_err(cut)?;
+            let sequence = input.try_get_u64_le().map_err(cut)?;
+            let live_blocks = input.try_get_u32_le().map_err(cut)?;
+            let damaged = damaged_before(input.len());
+            let stream =
+                u8::try_from(stream).ok().and_then(StreamId::from_number).ok_or(damaged)?;
             let known = number.0 < self.geometry().segments;
             if !known || self.state(number) != SegmentState::Free {
                 return Err(damaged);
             }
-            let mut live = Vec::new();
-            if live_blocks > 0 {
-                live = input.words(words as usize)?;
-            }
+            let length = if live_blocks > 0 { words as usize * 8 } else { 0 };
+            let (bits, _) = input.split_off(..length).ok_or(damaged)?.as_chunks();
+            let live: Vec<u64> = bits.iter().copied().map(u64::from_le_bytes).collect();
             if live.iter().map(|word| word.count_ones()).sum::<u32>() != live_blocks {
                 return Err(damaged);
             }
             self.claim(number, SegmentState::Full(stream), generation, sequence);
             self.set_image(number, live, live_blocks);
         }
-        if input.at == bytes.len() { Ok(()) } else { Err(DecodeTableError::Damaged(input.at)) }
-    }
-}
-
-struct Input<'a> {
-    bytes: &'a [u8],
-    at: usize,
-}
-
-impl Input<'_> {
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeTableError> {
-        let rest = self.bytes.get(self.at..).and_then(|rest| rest.first_chunk());
-        let found = *rest.ok_or(DecodeTableError::Damaged(self.at))?;
-        self.at += N;
-        Ok(found)
-    }
-
-    fn words(&mut self, count: usize) -> Result<Vec<u64>, DecodeTableError> {
-        let bytes = self.bytes.get(self.at..self.at + count * 8);
-        let (words, _) = bytes.ok_or(DecodeTableError::Damaged(self.at))?.as_chunks();
-        self.at += count * 8;
-        Ok(words.iter().copied().map(u64::from_le_bytes).collect())
-    }
-
-    fn u32(&mut self) -> Result<u32, DecodeTableError> {
-        self.array().map(u32::from_le_bytes)
-    }
-
-    fn u64(&mut self) -> Result<u64, DecodeTableError> {
-        self.array().map(u64::from_le_bytes)
+        input.is_empty().ok_or(damaged_before(input.len()))
     }
 }
 

@@ -1,7 +1,6 @@
 //! The segments of a pool: which are free, which blocks are live in the others, and when a segment
 //! may be reused (hazard **segment-reuse**).
 
-mod at_rest;
 mod free;
 mod image;
 mod live_set;
@@ -11,7 +10,5 @@ mod unerased;
 
 pub use image::DecodeTableError;
 pub(crate) use live_set::LiveSet;
-pub use reserves::Reserves;
+pub use reserves::{Reserves, SpaceClass};
 pub use table::{FrozenTable, SegmentCounts, SegmentPin, SegmentState, SegmentTable, Victim};
-
-pub use reserves::SpaceClass;

@@ -1,7 +1,7 @@
 //! The table of segments: use, live blocks, retained entries, pins.
 //!
-//! Tracks which segments are free and decides when a used one becomes free. Does no I/O and does
-//! not know which replica owns a block.
+//! Tracks which segments are free and decides when a used one may be cleaned or becomes free. Does
+//! no I/O and does not know which replica owns a block.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -70,6 +70,10 @@ impl Segment {
         doomed: false,
     };
 
+    fn is_live(&self, block: u32) -> bool {
+        self.live.get((block / 64) as usize).is_some_and(|word| word & (1 << (block % 64)) != 0)
+    }
+
     fn set_live(&mut self, first: u32, count: u32, live: bool, segment_blocks: u32) {
         if self.live.is_empty() {
             if !live {
@@ -106,12 +110,12 @@ pub struct Victim {
 pub(super) struct Inner {
     pub(super) segments: Vec<Segment>,
     pub(super) free: FreeList,
-    pub(super) generation: u64,
+    generation: u64,
     live_blocks: u64,
     /// Blocks that the checkpoint in progress has replaced since its freeze.
     superseded: Vec<(Place, u32)>,
     /// Hot segments from this sequence on are replayed by recovery: never freed, never cleaned.
-    pub(super) replayed_from: u64,
+    replayed_from: u64,
     /// Segments that streams opened since the pool was opened.
     opened: u64,
 }
@@ -225,9 +229,7 @@ impl SegmentTable {
 
     pub fn is_live(&self, place: Place) -> bool {
         let (number, block) = self.locate(place);
-        let inner = self.inner.borrow();
-        let live = &inner.segments[number.0 as usize].live;
-        live.get((block / 64) as usize).is_some_and(|word| word & (1 << (block % 64)) != 0)
+        self.inner.borrow().segments[number.0 as usize].is_live(block)
     }
 
     /// Clears the live bits in all segments of a stream, so that the caller can set them afresh.
@@ -285,11 +287,10 @@ impl SegmentTable {
 
     pub fn counts(&self) -> SegmentCounts {
         let inner = self.inner.borrow();
-        let free = inner.free.count();
         SegmentCounts {
             total: self.geometry.segments,
-            free,
-            free_normal: free.saturating_sub(self.reserves.kept_from(SpaceClass::Normal)),
+            free: inner.free.count(),
+            free_normal: self.free_for(SpaceClass::Normal),
             live_blocks: inner.live_blocks,
         }
     }
@@ -336,11 +337,9 @@ impl SegmentTable {
     /// The live blocks of a segment as runs, in order.
     pub fn live_runs(&self, segment: SegmentNumber) -> Vec<(Place, u32)> {
         let inner = self.inner.borrow();
-        let live = &inner.segments[segment.0 as usize].live;
-        let is_live = |block: u32| live[(block / 64) as usize] & (1 << (block % 64)) != 0;
+        let is_live = |&block: &u32| inner.segments[segment.0 as usize].is_live(block);
         let mut runs: Vec<(Place, u32)> = Vec::new();
-        let blocks = if live.is_empty() { 0 } else { self.geometry.segment_blocks };
-        for block in (0..blocks).filter(|&block| is_live(block)) {
+        for block in (0..self.geometry.segment_blocks).filter(is_live) {
             let place = self.geometry.place(segment, block);
             match runs.last_mut() {
                 Some((first, count)) if first.plus(u64::from(*count)) == place => *count += 1,
@@ -348,6 +347,42 @@ impl SegmentTable {
             }
         }
         runs
+    }
+
+    /// The emptiest hot and cold segments that may be cleaned. They have 1 to `live_max` live
+    /// blocks and no retained entries, and precede the recovery start of the last durable
+    /// checkpoint.
+    pub fn victims(&self, most: usize, live_max: u32) -> Vec<Victim> {
+        self.victims_of(most, live_max, may_be_cleaned)
+    }
+
+    /// The emptiest full segments of map pages, with at most so many live blocks each.
+    pub fn meta_victims(&self, most: usize, live_max: u32) -> Vec<Victim> {
+        let meta = SegmentState::Full(StreamId::Meta);
+        self.victims_of(most, live_max, |segment, _| segment.state == meta && segment.retained == 0)
+    }
+
+    fn victims_of(
+        &self,
+        most: usize,
+        live_max: u32,
+        may: impl Fn(&Segment, u64) -> bool,
+    ) -> Vec<Victim> {
+        let inner = self.inner.borrow();
+        let mut victims: Vec<Victim> = inner
+            .segments
+            .iter()
+            .zip(0..)
+            .filter(|(segment, _)| (1..=live_max).contains(&segment.live_blocks))
+            .filter(|(segment, _)| may(segment, inner.replayed_from))
+            .map(|(segment, number)| Victim {
+                segment: SegmentNumber(number),
+                live_blocks: segment.live_blocks,
+            })
+            .collect();
+        victims.sort_by_key(|victim| (victim.live_blocks, victim.segment));
+        victims.truncate(most);
+        victims
     }
 
     /// Takes a free segment, or `None` when the class may take no more.
@@ -371,9 +406,9 @@ impl SegmentTable {
         self.inner.borrow_mut().free.put_back(number);
     }
 
-    /// Gives back a segment that was allocated and never referred to.
-    pub(crate) fn give_back(&self, number: SegmentNumber) {
-        self.inner.borrow_mut().free(number);
+    /// Gives back segments that were allocated, and that nothing refers to.
+    pub(crate) fn give_back(&self, numbers: &[SegmentNumber]) {
+        numbers.iter().for_each(|&number| self.inner.borrow_mut().free(number));
     }
 
     /// Whether recovery may claim a segment for `generation`: it holds no live data of another use.
@@ -528,4 +563,14 @@ impl FrozenTable {
         }
         dropped
     }
+}
+
+/// Whether a segment's payload may be moved.
+fn may_be_cleaned(segment: &Segment, replayed_from: u64) -> bool {
+    segment.retained == 0
+        && match segment.state {
+            SegmentState::Full(StreamId::Hot) => segment.sequence < replayed_from,
+            SegmentState::Full(StreamId::Cold) => true,
+            _ => false,
+        }
 }

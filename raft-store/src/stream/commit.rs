@@ -7,7 +7,7 @@
 use ballast_block::{AlignedBuf, BLOCK_SIZE, Level, ShardId};
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::Place;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use thiserror::Error;
 use tokio::sync::oneshot;
 
@@ -60,7 +60,7 @@ impl StreamSet {
     /// Captures the streams and segments at this moment. The caller must capture its own state with
     /// no await in between.
     pub fn freeze(&self) -> FrozenSegments {
-        let shared = self.shared();
+        let shared = &self.shared;
         let starts = StreamId::ALL.map(|stream| shared.queue(stream).borrow_mut().freeze());
         let last = StreamId::ALL.map(|stream| self.position(stream));
         FrozenSegments { table: shared.table.begin_checkpoint(), starts, last }
@@ -90,16 +90,16 @@ impl StreamSet {
     pub async fn commit_checkpoint(
         &self,
         frozen: FrozenSegments,
-        body: Vec<Bytes>,
+        body: Bytes,
     ) -> Result<Committed, CommitCheckpointError> {
-        let shared = self.shared();
+        let shared = &self.shared;
         shared.check_failed()?;
         let was_committing = shared.committing.replace(true);
         assert!(!was_committing, "another checkpoint is being written");
         let streams = self.clone();
         let commit = async move {
             let result = streams.commit(frozen, body).await;
-            streams.shared().committing.set(false);
+            streams.shared.committing.set(false);
             result
         };
         self.run_to_end(commit).await?
@@ -121,9 +121,9 @@ impl StreamSet {
     async fn commit(
         &self,
         mut frozen: FrozenSegments,
-        body: Vec<Bytes>,
+        body: Bytes,
     ) -> Result<Committed, CommitCheckpointError> {
-        let shared = self.shared();
+        let shared = &self.shared;
         self.frozen_durable(&frozen).await?;
         let meta = self.position(StreamId::Meta);
         shared.table.renew_meta(&mut frozen.table);
@@ -135,17 +135,12 @@ impl StreamSet {
         frozen.table.encode(&mut table);
         let length = (table.len() - 8) as u64;
         table[..8].copy_from_slice(&length.to_le_bytes());
-        let pieces: Vec<Bytes> = [Bytes::from(table)].into_iter().chain(body).collect();
+        let whole = Bytes::from(table).chain(body);
+        let length = whole.remaining() as u64;
 
-        let segments = allocate(shared, &pieces)?;
-        let written = write_body(shared, self.checkpoint() + 1, &segments, &pieces).await;
-        let (length, crc) = match written {
-            Ok(written) => written,
-            Err(failed) => {
-                segments.iter().for_each(|&segment| shared.table.give_back(segment));
-                return Err(failed.into());
-            }
-        };
+        let segments = allocate(shared, length)?;
+        let written = write_body(shared, self.checkpoint() + 1, &segments, whole).await;
+        let crc = written.inspect_err(|_| shared.table.give_back(&segments))?;
         let body = CheckpointBody { segments, length, crc };
         let old = self
             .rewrite_superblocks(move |superblock| {
@@ -155,7 +150,7 @@ impl StreamSet {
             })
             .await?;
         let committed = old.checkpoint + 1;
-        old.body.segments.iter().for_each(|&segment| shared.table.give_back(segment));
+        shared.table.give_back(&old.body.segments);
         let freed = shared.table.free_all(&unreferenced, replayed_from);
         Ok(Committed { checkpoint: committed, bytes: length, freed })
     }
@@ -169,27 +164,23 @@ impl StreamSet {
         change: impl FnOnce(&mut Superblock) + 'static,
     ) -> Result<Superblock, PoolFailed> {
         let streams = self.clone();
-        self.run_to_end(async move { streams.rewrite_in_turn(change).await }).await?
-    }
-
-    async fn rewrite_in_turn(
-        &self,
-        change: impl FnOnce(&mut Superblock),
-    ) -> Result<Superblock, PoolFailed> {
-        let shared = self.shared();
-        let _one = shared.superblock_writes.lock().await;
-        let mut superblock = shared.superblock.borrow().clone();
-        change(&mut superblock);
-        superblock.generation += 1;
-        self.check_own().await?;
-        write_superblocks(shared, &superblock).await?;
-        Ok(shared.superblock.replace(superblock))
+        let rewrite = async move {
+            let shared = &streams.shared;
+            let _one = shared.superblock_writes.lock().await;
+            let mut superblock = shared.superblock.borrow().clone();
+            change(&mut superblock);
+            superblock.generation += 1;
+            streams.check_own().await?;
+            write_superblocks(shared, &superblock).await?;
+            Ok(shared.superblock.replace(superblock))
+        };
+        self.run_to_end(rewrite).await?
     }
 
     /// Fails the pool if another process has written its superblocks. No lock keeps out a process
     /// on another machine that shares the disk. An unreadable copy proves nothing.
     async fn check_own(&self) -> Result<(), PoolFailed> {
-        let shared = self.shared();
+        let shared = &self.shared;
         for offset in SUPERBLOCK_OFFSETS {
             let (result, block) = shared.read(offset, AlignedBuf::zeroed(BLOCK_SIZE)).await;
             let Some(found) = result.ok().and_then(|()| Superblock::decode(&block).ok()) else {
@@ -214,12 +205,12 @@ impl StreamSet {
 
     /// The marks that identify this pool's history (hazard **amnesia**).
     pub fn lineage(&self) -> Lineage {
-        self.shared().superblock.borrow().lineage
+        self.shared.superblock.borrow().lineage
     }
 
     /// How often the pool was opened, this time included.
     pub fn openings(&self) -> u64 {
-        let superblock = self.shared().superblock.borrow();
+        let superblock = self.shared.superblock.borrow();
         superblock.boot_counter.saturating_sub(superblock.lineage.renewed)
     }
 
@@ -245,12 +236,12 @@ impl StreamSet {
             }
         };
         self.rewrite_superblocks(offer).await?;
-        Ok(self.shared().superblock.borrow().boot_counter)
+        Ok(self.shared.superblock.borrow().boot_counter)
     }
 
     /// The feature level recorded in both superblocks.
     pub fn level(&self) -> Level {
-        self.shared().superblock.borrow().level
+        self.shared.superblock.borrow().level
     }
 
     /// Raises the level in both superblocks, so that versions that do not know it refuse the pool.
@@ -268,7 +259,7 @@ impl StreamSet {
 
     /// Records the pool's shard in both superblocks, unless they have it.
     pub async fn record_shard(&self, shard: ShardId) -> Result<(), PoolFailed> {
-        if self.shared().superblock.borrow().shard == Some(shard) {
+        if self.shared.superblock.borrow().shard == Some(shard) {
             return Ok(());
         }
         self.rewrite_superblocks(move |superblock| superblock.shard = Some(shard)).await.map(drop)
@@ -276,12 +267,12 @@ impl StreamSet {
 
     /// Number of the last durable checkpoint; 0 = none yet.
     pub fn checkpoint(&self) -> u64 {
-        self.shared().superblock.borrow().checkpoint
+        self.shared.superblock.borrow().checkpoint
     }
 
     /// Where the hot stream ends, in bytes of whole segments since the pool was made.
     pub fn hot_position(&self) -> u64 {
-        let shared = self.shared();
+        let shared = &self.shared;
         let (segment, block) = shared.queue(StreamId::Hot).borrow().end();
         (segment * u64::from(shared.info.geometry.segment_blocks) + u64::from(block))
             * BLOCK_SIZE as u64
@@ -289,7 +280,7 @@ impl StreamSet {
 
     /// Bytes of the hot stream that recovery would read if the pool were opened now, at most.
     pub fn log_since_checkpoint(&self) -> u64 {
-        let shared = self.shared();
+        let shared = &self.shared;
         let start = shared.superblock.borrow().starts[0];
         let now = shared.queue(StreamId::Hot).borrow().end();
         let segments = now.0.saturating_sub(start.segment_sequence);
@@ -299,52 +290,41 @@ impl StreamSet {
     }
 }
 
-fn allocate(
-    shared: &Shared,
-    pieces: &[Bytes],
-) -> Result<Vec<SegmentNumber>, CommitCheckpointError> {
-    let bytes: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
+fn allocate(shared: &Shared, bytes: u64) -> Result<Vec<SegmentNumber>, CommitCheckpointError> {
     let available = shared.info.geometry.segment_bytes() - BLOCK_SIZE as u64;
     let needed = bytes.div_ceil(available) as usize;
     if needed > CHECKPOINT_SEGMENTS_MAX {
         return Err(CommitCheckpointError::TooLong { bytes });
     }
-    let mut segments = Vec::with_capacity(needed);
-    while segments.len() < needed {
-        let state = SegmentState::Checkpoint;
-        match shared.table.allocate(SpaceClass::Checkpoint, state) {
-            Some(segment) => segments.push(segment),
-            None => {
-                segments.iter().for_each(|&segment| shared.table.give_back(segment));
-                return Err(CommitCheckpointError::OutOfSpace { needed });
-            }
-        }
+    let allocate = |_| shared.table.allocate(SpaceClass::Checkpoint, SegmentState::Checkpoint);
+    let segments: Vec<_> = (0..needed).map_while(allocate).collect();
+    if segments.len() < needed {
+        shared.table.give_back(&segments);
+        return Err(CommitCheckpointError::OutOfSpace { needed });
     }
     Ok(segments)
 }
 
-/// Writes the pieces back to back; returns their length and checksum.
+/// Writes `body` into `segments`, and returns its checksum.
 async fn write_body(
     shared: &Shared,
     checkpoint: u64,
     segments: &[SegmentNumber],
-    pieces: &[Bytes],
-) -> Result<(u64, u32), PoolFailed> {
+    mut body: impl Buf,
+) -> Result<u32, PoolFailed> {
     let mut hasher = crc32fast::Hasher::new();
-    let mut length = 0;
-    let mut input = Pieces { pieces, at: 0 };
     let geometry = shared.info.geometry;
     for (number, &segment) in segments.iter().enumerate() {
         let header = body_header(shared, checkpoint, segment, number as u64, segments);
         shared.write("checkpoint", geometry.place(segment, 0), vec![header]).await?;
         let mut block = 1;
-        while block < geometry.segment_blocks && !input.is_empty() {
+        while block < geometry.segment_blocks && body.has_remaining() {
             let most = (RECOVERY_READ_BYTES / BLOCK_SIZE) as u32;
             let blocks = most.min(geometry.segment_blocks - block) as usize;
             let mut buffer = shared.buffers.get(blocks * BLOCK_SIZE);
-            let used = input.fill(&mut buffer);
+            let used = buffer.len().min(body.remaining());
+            body.copy_to_slice(&mut buffer[..used]);
             hasher.update(&buffer[..used]);
-            length += used as u64;
             let padded = used.next_multiple_of(BLOCK_SIZE);
             buffer[used..padded].fill(0);
             buffer.set_len(padded);
@@ -353,35 +333,7 @@ async fn write_body(
             block += (padded / BLOCK_SIZE) as u32;
         }
     }
-    Ok((length, hasher.finalize()))
-}
-
-struct Pieces<'a> {
-    pieces: &'a [Bytes],
-    at: usize,
-}
-
-impl Pieces<'_> {
-    fn is_empty(&self) -> bool {
-        self.pieces.iter().map(Bytes::len).sum::<usize>() == self.at
-    }
-
-    /// Fills the buffer from its start. Returns the number of bytes copied.
-    fn fill(&mut self, buffer: &mut [u8]) -> usize {
-        let mut used = 0;
-        while used < buffer.len() {
-            let Some(piece) = self.pieces.first() else { break };
-            let rest = &piece[self.at..];
-            let take = rest.len().min(buffer.len() - used);
-            buffer[used..used + take].copy_from_slice(&rest[..take]);
-            used += take;
-            self.at += take;
-            if self.at == piece.len() {
-                (self.pieces, self.at) = (&self.pieces[1..], 0);
-            }
-        }
-        used
-    }
+    Ok(hasher.finalize())
 }
 
 /// The header of a checkpoint segment, which identifies it to readers of the raw disk.

@@ -10,7 +10,7 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{AlignedBuf, BLOCK_SIZE, ClusterId, Level, NodeId, PoolId};
 use ballast_env::Env;
 use ballast_env::disk::{File, OpenMode};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use thiserror::Error;
 
 use super::queue::QueueStart;
@@ -132,17 +132,17 @@ pub async fn open(
     // Both superblocks have the new size before any stream may use a new segment.
     let grown_bytes = superblock.geometry.growth_to(file.size());
     superblock.geometry = superblock.geometry.grown_to(file.size());
-    let recovered = recover(&file, superblock, findings).await?;
-    let Recovered { mut superblock, table, body, scan, replay, findings } = recovered;
+    let (Inspected { checkpoint_body, segments, replay, findings, .. }, scan) =
+        recover(&file, &superblock, findings).await?;
     raise_boot_counter(&file, &mut superblock, &copies, env.random_u64()).await?;
     make_tail_durable(&file, &scan, superblock.geometry).await?;
     let info = PoolInfo::of(&superblock);
     let starts = queue_starts(&superblock, &scan);
     let bytes_read = scan.blocks_read * BLOCK_SIZE_U64;
-    let streams = StreamSet::start(env, file, info, table, superblock, starts);
+    let streams = StreamSet::start(env, file, info, segments, superblock, starts);
     Ok(Opened {
         streams,
-        checkpoint_body: body,
+        checkpoint_body,
         replay,
         findings,
         dropped: scan.dropped,
@@ -190,20 +190,7 @@ pub async fn inspect(env: &Env, path: &Path) -> Result<Inspected, OpenStoreError
     let (copies, findings) = read_superblocks(&file).await?;
     let superblock = newest(&copies);
     check_usable(&superblock, file.size())?;
-    let recovered = recover(&file, superblock, findings).await?;
-    let Recovered { mut superblock, table, body, replay, findings, .. } = recovered;
-    superblock.boot_counter -= 1;
-    let info = PoolInfo::of(&superblock);
-    Ok(Inspected {
-        info,
-        checkpoint: superblock.checkpoint,
-        checkpoint_body: body,
-        checkpoint_segments: superblock.body.segments,
-        checkpoint_bytes: superblock.body.length,
-        segments: table,
-        replay,
-        findings,
-    })
+    Ok(recover(&file, &superblock, findings).await?.0)
 }
 
 impl PoolInfo {
@@ -219,31 +206,31 @@ impl PoolInfo {
     }
 }
 
-/// The result of the read-only part of recovery. The superblock already has the next boot counter.
-struct Recovered {
-    superblock: Superblock,
-    table: SegmentTable,
-    body: Option<Bytes>,
-    scan: Scan,
-    replay: Vec<Replayed>,
-    findings: Vec<Finding>,
-}
-
+/// The read-only part of recovery.
 async fn recover<F: File>(
     file: &F,
-    mut superblock: Superblock,
+    superblock: &Superblock,
     mut findings: Vec<Finding>,
-) -> Result<Recovered, OpenStoreError> {
-    superblock.boot_counter += 1;
-    let body = read_body(file, &superblock).await?;
-    let table = SegmentTable::new(superblock.geometry, superblock.boot_counter);
-    let body = load_body(&table, &superblock, body)?;
+) -> Result<(Inspected, Scan), OpenStoreError> {
+    let body = read_body(file, superblock).await?;
+    // Segments get their generations from the boot counter of the next open.
+    let segments = SegmentTable::new(superblock.geometry, superblock.boot_counter + 1);
+    let checkpoint_body = load_body(&segments, superblock, body)?;
     let scanner = Scanner::new(file, superblock.pool, superblock.geometry);
     let mut scan = scanner.run(superblock.starts[0]).await?;
-    claim_walked(&table, &scan, superblock.starts[0].segment_sequence)?;
+    claim_walked(&segments, &scan, superblock.starts[0].segment_sequence)?;
     findings.append(&mut scan.findings);
-    let replay = replay_of(&scan, &table);
-    Ok(Recovered { superblock, table, body, scan, replay, findings })
+    let inspected = Inspected {
+        info: PoolInfo::of(superblock),
+        checkpoint: superblock.checkpoint,
+        checkpoint_body,
+        checkpoint_segments: superblock.body.segments.clone(),
+        checkpoint_bytes: superblock.body.length,
+        replay: replay_of(&scan, &segments),
+        segments,
+        findings,
+    };
+    Ok((inspected, scan))
 }
 
 /// The whole body of the last checkpoint.
@@ -290,20 +277,12 @@ fn load_body(
     body: Option<Bytes>,
 ) -> Result<Option<Bytes>, OpenStoreError> {
     let Some(mut body) = body else { return Ok(None) };
-    let cut = OpenStoreError::Table(DecodeTableError::Damaged(0));
-    let Some(length) = body.first_chunk().map(|length| u64::from_le_bytes(*length)) else {
-        return Err(cut);
-    };
-    let mut table_bytes = body.split_off(8);
-    if length > table_bytes.len() as u64 {
-        return Err(cut);
-    }
-    let above = table_bytes.split_off(length as usize);
-    table.load(&table_bytes)?;
+    let length = body.try_get_u64_le().ok().filter(|&length| length <= body.len() as u64);
+    table.load(&body.split_to(length.ok_or(DecodeTableError::Damaged(0))? as usize))?;
     for (number, &segment) in superblock.body.segments.iter().enumerate() {
         table.claim(segment, SegmentState::Checkpoint, 0, number as u64);
     }
-    Ok(Some(above))
+    Ok(Some(body))
 }
 
 /// Rewrites the batches not proven durable. They count from now on, but may have been read from a
@@ -313,8 +292,7 @@ async fn make_tail_durable<F: File>(
     scan: &Scan,
     geometry: PoolGeometry,
 ) -> Result<(), OpenStoreError> {
-    let is_unproven = |scanned: &&ScannedBatch| scanned.batch.fields.sequence >= scan.proven;
-    let Some(first) = scan.batches.iter().find(is_unproven) else { return Ok(()) };
+    let Some(first) = scan.unproven().next() else { return Ok(()) };
     let last = scan.batches.last().expect("the first is there").batch.fields;
     let first = first.batch.fields;
     assert_eq!(first.segment, last.segment, "one disk write lies in one segment");
@@ -333,11 +311,7 @@ async fn make_tail_durable<F: File>(
         let (result, mut buffer) = file.read_at(offset, buffer).await;
         match result {
             Ok(()) => {
-                let headers = scan
-                    .batches
-                    .iter()
-                    .filter(is_unproven)
-                    .map(|scanned| scanned.batch.fields.block);
+                let headers = scan.unproven().map(|scanned| scanned.batch.fields.block);
                 for at in headers.filter(|at| (block..block + blocks).contains(at)) {
                     zero_padding(&mut buffer[(at - block) as usize * BLOCK_SIZE..][..BLOCK_SIZE]);
                 }

@@ -14,6 +14,7 @@ use ballast_block::{AlignedBuf, BLOCK_SIZE, PoolId, ReplicaId};
 use ballast_extent_map::Place;
 use bytes::Bytes;
 
+use super::open::PoolInfo;
 use super::record::{AppendError, Appended, PoolFailed, StreamPosition};
 use crate::format::batch::{BatchFields, BatchWriter, note_op};
 use crate::format::fields::digest_of;
@@ -134,8 +135,6 @@ impl DiskWrite {
 pub struct StreamStats {
     pub writes: u64,
     pub bytes: u64,
-    pub batches: u64,
-    pub records: u64,
 }
 
 pub(super) struct Queue {
@@ -170,16 +169,11 @@ pub(super) struct QueueStart {
 }
 
 impl Queue {
-    pub(super) fn new(
-        stream: StreamId,
-        pool: PoolId,
-        segment_blocks: u32,
-        start: QueueStart,
-    ) -> Self {
+    pub(super) fn new(stream: StreamId, info: &PoolInfo, start: QueueStart) -> Self {
         Self {
             stream,
-            pool,
-            segment_blocks,
+            pool: info.pool,
+            segment_blocks: info.geometry.segment_blocks,
             cursor: None,
             planned: start.planned,
             next_segment_sequence: start.segment_sequence,
@@ -223,7 +217,6 @@ impl Queue {
         let header = batch.header.as_mut().expect("an open batch is not sealed");
         batch.writer.push(header, record, blocks, digest);
         note_op(&mut batch.last_ops, record.replica, record.op);
-        self.stats.records += 1;
         let geometry = table.geometry();
         let header = geometry.place(batch.at.segment, batch.at.block);
         let at = StreamPosition(batch.sequence);
@@ -377,7 +370,6 @@ impl Queue {
             }
             let write = writes.last_mut().expect("there is one for this segment");
             self.last_crc = batch.seal(self.stream, self.pool, self.last_crc, write);
-            self.stats.batches += 1;
         }
         self.stats.writes += writes.len() as u64;
         self.stats.bytes += writes.iter().map(|write| write.bytes as u64).sum::<u64>();
@@ -388,8 +380,7 @@ impl Queue {
     pub(super) fn written(&mut self, last: u64) -> Vec<DurableCallback> {
         self.durable = last;
         let mut callbacks = Vec::new();
-        while self.batches.front().is_some_and(|batch| batch.sequence <= last) {
-            let batch = self.batches.pop_front().expect("just seen");
+        while let Some(batch) = self.batches.pop_front_if(|batch| batch.sequence <= last) {
             callbacks.extend(batch.callbacks);
         }
         callbacks
@@ -413,19 +404,12 @@ impl Queue {
         at.0 <= self.durable
     }
 
-    /// Registers `callback` for when `at` is durable. Returns it as `Err` if `at` already is.
-    pub(super) fn on_durable(
-        &mut self,
-        at: StreamPosition,
-        callback: DurableCallback,
-    ) -> Result<(), DurableCallback> {
+    /// Registers `callback` for when `at` is durable, which it must not be yet.
+    pub(super) fn on_durable(&mut self, at: StreamPosition, callback: DurableCallback) {
         assert!(at.0 < self.next_sequence, "only what was appended becomes durable");
-        if self.is_durable(at) {
-            return Err(callback);
-        }
+        assert!(!self.is_durable(at), "not durable, as was just seen");
         let first = self.batches.front().expect("not durable").sequence;
         self.batches[(at.0 - first) as usize].callbacks.push(callback);
-        Ok(())
     }
 
     /// Ends the open batch, so that a checkpoint can lie between two. Returns where the next

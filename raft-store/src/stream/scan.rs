@@ -13,8 +13,7 @@
 //! | R5 | header whole, payload of writes damaged | no such proof | replayed; torn, or acknowledged and rotten since: the peers know |
 //! | R6 | header damaged or unreadable, or payload that a record needs for decoding | no such proof | dropped as in R4; torn, or acknowledged and rotten since: the peers know |
 
-mod next_segment;
-
+use ballast_block::checksum::crc32;
 use ballast_block::{BLOCK_SIZE, PoolId, ReplicaId};
 use ballast_env::disk::File;
 use ballast_extent_map::Place;
@@ -25,10 +24,12 @@ use super::block_reader::BlockReader;
 use super::verdict::{DroppedRecords, Finding};
 use crate::entry::is_write;
 use crate::format::batch::{
-    Batch, BatchRecord, DecodeBatchError, claims, may_be_header, resembles, zero_padding,
+    Batch, BatchFields, BatchRecord, DecodeBatchError, claims, may_be_header, resembles,
+    zero_padding,
 };
-use crate::format::fields::{crc_of_block, digest_of};
+use crate::format::fields::digest_of;
 use crate::format::record::{RecordKind, StreamId};
+use crate::format::segment_header::{SegmentHeader, SegmentUse};
 use crate::format::superblock::StreamStart;
 use crate::format::{PoolGeometry, SegmentNumber, pool_tag};
 use crate::limits::BATCH_WRITE_BYTES_MAX;
@@ -110,11 +111,14 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
+    /// The batches that no later write proves durable.
+    pub(crate) fn unproven(&self) -> impl Iterator<Item = &ScannedBatch> {
+        self.batches.iter().filter(|scanned| scanned.batch.fields.sequence >= self.proven)
+    }
+
     /// Whether the last write is damaged, and may never have been fully written (rows R5 and R6).
     pub(crate) fn is_in_doubt(&self) -> bool {
-        let mut last =
-            self.batches.iter().filter(|scanned| scanned.batch.fields.sequence >= self.proven);
-        last.any(|scanned| scanned.payload_good.contains(&false))
+        self.unproven().any(|scanned| scanned.payload_good.contains(&false))
             || self.dropped != DroppedRecords::default()
     }
 }
@@ -143,13 +147,6 @@ pub(crate) struct Scanner<'a, F: File> {
     previous_crc: Option<u32>,
 }
 
-enum SegmentEnd {
-    /// The stream continues in the next segment.
-    Continues,
-    /// The stream ends here.
-    Tail,
-}
-
 impl<'a, F: File> Scanner<'a, F> {
     pub(crate) fn new(file: &'a F, pool: PoolId, geometry: PoolGeometry) -> Self {
         let reader = BlockReader::new(file, geometry);
@@ -171,14 +168,11 @@ impl<'a, F: File> Scanner<'a, F> {
                 break;
             }
             let mut walked = entered.walked;
-            let (end, next) = self.walk(&mut walked, entered.block).await?;
+            current = self.walk(&mut walked, entered.block).await?;
             let segment = walked.segment;
             self.scan.planned = walked.next.ok_or(ScanError::NoNextSegment { segment })?;
             self.scan.segment_sequence = walked.sequence + 1;
             self.scan.segments.push(walked);
-            if let SegmentEnd::Continues = end {
-                current = next;
-            }
         }
         self.scan.blocks_read = self.reader.blocks_read;
         self.judge_payload();
@@ -205,6 +199,90 @@ impl<'a, F: File> Scanner<'a, F> {
             previous: Vec::new(),
             header_lost,
         }
+    }
+
+    async fn next_of(&mut self, walked: &WalkedSegment) -> Result<Option<Successor>, ScanError> {
+        match walked.next {
+            Some(next) => self.successor(next, walked.sequence + 1).await,
+            None => Ok(None),
+        }
+    }
+
+    /// What can be learnt of the segment that should be number `sequence` of the stream: from its
+    /// header, or from its batches if the header is damaged.
+    async fn successor(
+        &mut self,
+        segment: SegmentNumber,
+        sequence: u64,
+    ) -> Result<Option<Successor>, ScanError> {
+        if segment.0 >= self.geometry.segments {
+            return Ok(None);
+        }
+        if let Some(header) = self.segment_header(segment, sequence).await {
+            let generation = header.generation;
+            let walked = WalkedSegment { segment, generation, sequence, next: header.next };
+            return Ok(Some(Successor {
+                walked,
+                first: Some(header.first_sequence),
+                block: 1,
+                sequence: header.first_sequence,
+                proven: header.first_sequence,
+                previous: header.previous,
+                header_lost: false,
+            }));
+        }
+        let (mut found, mut unread): (Option<Successor>, usize) = (None, 0);
+        for block in 1..self.geometry.segment_blocks {
+            let Some(bytes) = self.reader.block(segment, block).await else {
+                unread += 1;
+                continue;
+            };
+            let Some(batch) = decode_batch(bytes, self.pool, self.geometry, segment, block)? else {
+                continue;
+            };
+            let fields = batch.fields;
+            let belongs = self.is_at(&fields, segment, sequence, block)
+                && found.as_ref().is_none_or(|found| found.walked.generation == fields.generation);
+            if !belongs {
+                continue;
+            }
+            let generation = fields.generation;
+            let walked = WalkedSegment { segment, generation, sequence, next: fields.next };
+            let successor = found.get_or_insert(Successor {
+                walked,
+                first: (block == 1).then_some(fields.sequence),
+                block,
+                sequence: fields.sequence,
+                proven: 0,
+                previous: batch.previous,
+                header_lost: true,
+            });
+            successor.proven = successor.proven.max(fields.write_first);
+        }
+        // The header is written with the first batch. If its block is readable and holds no header,
+        // nothing was written here.
+        let is_open = found.is_none() && self.reader.block(segment, 0).await.is_none();
+        if is_open && unread > UNREADABLE_MIN {
+            // The stream may have continued here, and stopping would drop everything after it.
+            let place = self.geometry.place(segment, 1);
+            return Err(ScanError::Unreadable { place, blocks: unread });
+        }
+        Ok(found)
+    }
+
+    async fn segment_header(
+        &mut self,
+        segment: SegmentNumber,
+        sequence: u64,
+    ) -> Option<SegmentHeader> {
+        self.reader.insist(segment, 0).await;
+        let header = SegmentHeader::decode(self.reader.block(segment, 0).await?)?;
+        let belongs = header.pool == self.pool
+            && header.used_for == SegmentUse::Stream(StreamId::Hot)
+            && header.segment == segment
+            && header.segment_sequence == sequence
+            && header.next.is_none_or(|next| next.0 < self.geometry.segments);
+        belongs.then_some(header)
     }
 
     /// Enters a segment if the stream continues there, and notes any batches lost before it.
@@ -242,12 +320,13 @@ impl<'a, F: File> Scanner<'a, F> {
         self.scan.findings.push(Finding::TornTail { place, sequence: self.expected });
     }
 
-    /// Reads the batches of one segment, from `block` on.
+    /// Reads the batches of one segment, from `block` on. Returns the segment in which the stream
+    /// continues.
     async fn walk(
         &mut self,
         walked: &mut WalkedSegment,
         mut block: u32,
-    ) -> Result<(SegmentEnd, Option<Successor>), ScanError> {
+    ) -> Result<Option<Successor>, ScanError> {
         let mut looked_for = walked.next;
         let mut next = self.next_of(walked).await?;
         loop {
@@ -257,7 +336,7 @@ impl<'a, F: File> Scanner<'a, F> {
             }
             let limit = next.as_ref().map_or(u64::MAX, |next| next.first.unwrap_or(next.sequence));
             if limit == self.expected {
-                return Ok((SegmentEnd::Continues, next));
+                return Ok(next);
             }
             self.reader.insist(walked.segment, block).await;
             if let Some(batch) = self.batch_at(walked, block, limit).await?
@@ -281,9 +360,9 @@ impl<'a, F: File> Scanner<'a, F> {
                 if is_damaged || !behind.is_empty() || self.holds_something(walked, block).await {
                     self.torn(place);
                 }
-                return Ok((SegmentEnd::Tail, None));
+                return Ok(None);
             }
-            let Some(resume) = behind.first() else { return Ok((SegmentEnd::Continues, next)) };
+            let Some(resume) = behind.first() else { return Ok(next) };
             block = resume.fields.block;
             walked.next = walked.next.or(resume.fields.next);
             let (sequence, previous) = (resume.fields.sequence, resume.previous.clone());
@@ -358,7 +437,7 @@ impl<'a, F: File> Scanner<'a, F> {
                 if !can_stand(record) {
                     self.reader.insist(walked.segment, at).await;
                 }
-                crcs.extend(self.reader.block(walked.segment, at).await.map(crc_of_block));
+                crcs.extend(self.reader.block(walked.segment, at).await.map(crc32));
             }
             let is_whole = crcs.len() == record.payload_blocks as usize;
             let expected = record.digest;
@@ -384,20 +463,28 @@ impl<'a, F: File> Scanner<'a, F> {
             return Ok(None);
         }
         let Some(bytes) = self.reader.block(walked.segment, block).await else { return Ok(None) };
-        let place = self.geometry.place(walked.segment, block);
-        let own = (pool_tag(self.pool), walked.segment, block);
-        let batch = decode_batch(bytes, place, own)?;
+        let batch = decode_batch(bytes, self.pool, self.geometry, walked.segment, block)?;
         Ok(batch.filter(|batch| self.belongs(batch, walked, block, limit)))
+    }
+
+    /// Whether a batch header claims this block of the hot stream's segment number `sequence`.
+    fn is_at(
+        &self,
+        fields: &BatchFields,
+        segment: SegmentNumber,
+        sequence: u64,
+        block: u32,
+    ) -> bool {
+        fields.stream == StreamId::Hot
+            && fields.pool_tag == pool_tag(self.pool)
+            && (fields.segment, fields.block) == (segment, block)
+            && fields.segment_sequence == sequence
     }
 
     fn belongs(&self, batch: &Batch, walked: &WalkedSegment, block: u32, limit: u64) -> bool {
         let fields = &batch.fields;
-        fields.stream == StreamId::Hot
-            && fields.pool_tag == pool_tag(self.pool)
-            && fields.segment == walked.segment
+        self.is_at(fields, walked.segment, walked.sequence, block)
             && fields.generation == walked.generation
-            && fields.segment_sequence == walked.sequence
-            && fields.block == block
             && fields.write_first <= fields.sequence
             && fields.sequence < limit
             && block + 1 + fields.payload_blocks <= self.geometry.segment_blocks
@@ -413,7 +500,8 @@ impl<'a, F: File> Scanner<'a, F> {
         let mut found: Vec<Batch> = Vec::new();
         for at in block + 1..self.geometry.segment_blocks {
             if let Some(batch) = self.batch_at(walked, at, limit).await?
-                && batch.fields.sequence > found.last().map_or(self.expected, last_sequence)
+                && batch.fields.sequence
+                    > found.last().map_or(self.expected, |last| last.fields.sequence)
                 && batch.fields.sequence - self.expected <= u64::from(at - block)
             {
                 found.push(batch);
@@ -478,16 +566,14 @@ impl<'a, F: File> Scanner<'a, F> {
     }
 }
 
-fn last_sequence(batch: &Batch) -> u64 {
-    batch.fields.sequence
-}
-
 /// Decodes an intact batch header. Returns `None` for other blocks, and an error for a header of a
 /// newer version.
 fn decode_batch(
     bytes: &[u8],
-    place: Place,
-    (tag, segment, block): (u64, SegmentNumber, u32),
+    pool: PoolId,
+    geometry: PoolGeometry,
+    segment: SegmentNumber,
+    block: u32,
 ) -> Result<Option<Batch>, ScanError> {
     // Most blocks are payload; avoid copying them.
     if !may_be_header(bytes) {
@@ -495,8 +581,10 @@ fn decode_batch(
     }
     match Batch::decode(&Bytes::copy_from_slice(bytes)) {
         Ok(batch) => Ok(Some(batch)),
-        Err(error) if error.needs_newer_program() && claims(bytes, tag, segment, block) => {
-            Err(ScanError::NewerProgram { place, error })
+        Err(error)
+            if error.needs_newer_program() && claims(bytes, pool_tag(pool), segment, block) =>
+        {
+            Err(ScanError::NewerProgram { place: geometry.place(segment, block), error })
         }
         Err(_) => Ok(None),
     }

@@ -36,27 +36,21 @@ use crate::format::superblock::Superblock;
 use crate::limits::{DISK_OVERDUE_MS, STREAM_SEAL_IDLE_MS};
 use crate::segment::{SegmentPin, SegmentTable, SpaceClass};
 
+/// The disk returned an error. The data may be fetched from a peer.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-pub enum ReadError {
-    /// The disk returned an error. The data may be fetched from a peer.
-    #[error("can't read {count} blocks at {place}: {problem}")]
-    Disk { place: Place, count: u32, problem: String },
-    /// The pool has failed and these blocks were not durable.
-    #[error(transparent)]
-    PoolFailed(#[from] PoolFailed),
+#[error("can't read {count} blocks at {place}: {problem}")]
+pub struct ReadError {
+    place: Place,
+    count: u32,
+    problem: String,
 }
 
 /// The streams of an open pool. A cheap handle: clones share everything. The writers stop when the
 /// last handle is dropped.
+#[derive(Clone)]
 pub struct StreamSet {
-    shared: Rc<Shared>,
+    pub(super) shared: Rc<Shared>,
     _tasks: Rc<Vec<OwnedTask>>,
-}
-
-impl Clone for StreamSet {
-    fn clone(&self) -> Self {
-        Self { shared: self.shared.clone(), _tasks: self._tasks.clone() }
-    }
 }
 
 pub(super) struct Shared {
@@ -93,11 +87,10 @@ impl StreamSet {
         superblock: Superblock,
         starts: [QueueStart; 3],
     ) -> Self {
-        let blocks = info.geometry.segment_blocks;
         let mut starts = starts.into_iter();
         let streams = StreamId::ALL.map(|id| {
             let start = starts.next().expect("one per stream");
-            let queue = RefCell::new(Queue::new(id, info.pool, blocks, start));
+            let queue = RefCell::new(Queue::new(id, &info, start));
             Stream { id, queue, wake: Notify::new() }
         });
         let shared = Rc::new(Shared {
@@ -118,10 +111,6 @@ impl StreamSet {
         let writers = StreamId::ALL.map(|id| OwnedTask(env.spawn(write_all(shared.clone(), id))));
         let watchdog = OwnedTask(env.spawn(watchdog::run(shared.clone())));
         Self { shared, _tasks: Rc::new(writers.into_iter().chain([watchdog]).collect()) }
-    }
-
-    pub(super) fn shared(&self) -> &Rc<Shared> {
-        &self.shared
     }
 
     pub fn info(&self) -> &PoolInfo {
@@ -185,8 +174,7 @@ impl StreamSet {
         if let Err(failed) = self.shared.check_failed() {
             return callback(Err(failed));
         }
-        let known = stream.queue.borrow_mut().on_durable(at, callback);
-        assert!(known.is_ok(), "not durable, as was just seen");
+        stream.queue.borrow_mut().on_durable(at, callback);
     }
 
     /// Returns when everything up to and including batch `at` is durable.
@@ -229,19 +217,11 @@ impl StreamSet {
         whole
     }
 
-    /// Fills `buffer` with `count` blocks from `place`: from the disk, and above the durable
-    /// watermark from memory. Checks no checksum. Pins the segment meanwhile.
-    ///
-    /// # Panics
-    /// When the buffer is smaller than `count` blocks.
-    pub async fn read_blocks(
-        &self,
-        place: Place,
-        count: u32,
-        mut buffer: AlignedBuf,
-    ) -> Result<AlignedBuf, ReadError> {
+    /// Reads `count` blocks from `place`: from the disk, and above the durable watermark from
+    /// memory. Checks no checksum. Pins the segment meanwhile.
+    pub async fn read_blocks(&self, place: Place, count: u32) -> Result<Bytes, ReadError> {
         let length = count as usize * BLOCK_SIZE;
-        buffer.set_len(length);
+        let mut buffer = self.buffers().get(length);
         let _pin = self.pin_segment(place);
         let mut pending = Vec::new();
         self.shared.pending(place, count, |offset, bytes| pending.push((offset, bytes)));
@@ -252,18 +232,16 @@ impl StreamSet {
             let (result, read) = self.shared.read(place.offset(), buffer).await;
             buffer = read;
             buffer.set_len(length);
-            let problem = |error: std::io::Error| ReadError::Disk {
-                place,
-                count: on_disk,
-                problem: error.to_string(),
-            };
-            result.map_err(problem).inspect_err(|_| self.shared.note_read_error(place))?;
+            if let Err(error) = result {
+                self.shared.note_read_error(place);
+                return Err(ReadError { place, count: on_disk, problem: error.to_string() });
+            }
         }
         for (offset, bytes) in pending {
             let start = offset as usize * BLOCK_SIZE;
             buffer[start..start + bytes.len()].copy_from_slice(&bytes);
         }
-        Ok(buffer)
+        Ok(buffer.freeze())
     }
 
     /// Keeps the segment of `place` from being reused until the pin is dropped.
@@ -292,9 +270,8 @@ impl StreamSet {
 
     /// Discards a segment. The caller must keep it from being allocated meanwhile.
     pub(crate) async fn discard_segment(&self, segment: SegmentNumber) -> std::io::Result<()> {
-        let geometry = self.shared.table.geometry();
-        let start = geometry.place(segment, 0).offset();
-        let discard = self.shared.file.discard(start, geometry.segment_bytes());
+        let bytes = self.shared.table.bytes_of(segment);
+        let discard = self.shared.file.discard(bytes.start, bytes.end - bytes.start);
         self.shared.watchdog.watch(Operation::Write, discard).await
     }
 
@@ -379,10 +356,7 @@ impl Shared {
     }
 
     pub(super) fn check_failed(&self) -> Result<(), PoolFailed> {
-        match &*self.failed.borrow() {
-            Some(failed) => Err(failed.clone()),
-            None => Ok(()),
-        }
+        self.failed.borrow().clone().map_or(Ok(()), Err)
     }
 
     /// Fails the pool: it takes no more writes, and all waiters get the error, in order.

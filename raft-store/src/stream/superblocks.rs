@@ -141,6 +141,7 @@ pub(super) async fn raise_boot_counter<F: File>(
     random: u64,
 ) -> Result<(), OpenStoreError> {
     let first = usize::from(copies[1].as_ref().map(recency) < copies[0].as_ref().map(recency));
+    superblock.boot_counter += 1;
     superblock.generation += 1;
     superblock.features.incompat |= INCOMPAT_LINEAGE | INCOMPAT_LEVEL;
     superblock.level = superblock.level.max(Level::OLDEST);

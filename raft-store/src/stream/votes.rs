@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use super::record::PoolFailed;
 use super::set::{Shared, StreamSet};
 use crate::format::pool_tag;
-use crate::format::vote_slot::{DecodeVoteSlotError, SlotNumber, SlotState, VoteSlot};
+use crate::format::vote_slot::{SlotNumber, SlotState, VoteSlot};
 use crate::limits::RECOVERY_READ_BYTES;
 
 /// Pending writes by vote slot. Every slot in the map has a writer task.
@@ -54,7 +54,7 @@ impl StreamSet {
         op: u64,
         body: Bytes,
     ) -> Result<(), PoolFailed> {
-        let shared = self.shared();
+        let shared = &self.shared;
         shared.check_failed()?;
         let pool_tag = pool_tag(shared.info.pool);
         let (done, answer) = oneshot::channel();
@@ -69,7 +69,7 @@ impl StreamSet {
     /// What the first `count` slots hold, in order. Unreadable ones count as damaged.
     pub async fn read_vote_slots(&self, count: usize) -> Vec<SlotState> {
         assert!(count <= POOL_REPLICAS_MAX);
-        let shared = self.shared();
+        let shared = &self.shared;
         let mut states = Vec::with_capacity(count);
         while states.len() < count {
             let blocks = (count - states.len()).min(RECOVERY_READ_BYTES / BLOCK_SIZE);
@@ -99,15 +99,13 @@ async fn read_alone(shared: &Shared, slot: SlotNumber) -> SlotState {
 
 fn state_of(block: &[u8], pool: ballast_block::PoolId, slot: SlotNumber) -> SlotState {
     match VoteSlot::decode(block) {
-        Ok(vote) if vote.pool_tag != pool_tag(pool) => SlotState::Empty,
-        Ok(vote) if vote.slot != slot => SlotState::Damaged,
-        Ok(vote) => SlotState::Vote(vote),
-        Err(DecodeVoteSlotError::NotASlot) if block.iter().all(|&byte| byte == 0) => {
-            SlotState::Empty
-        }
+        Some(vote) if vote.pool_tag != pool_tag(pool) => SlotState::Empty,
+        Some(vote) if vote.slot != slot => SlotState::Damaged,
+        Some(vote) => SlotState::Vote(vote),
+        None if block.iter().all(|&byte| byte == 0) => SlotState::Empty,
         // Leftover data can't be distinguished from a vote whose first bytes rotted. A slot that
         // was never written belongs to no replica.
-        Err(_) => SlotState::Damaged,
+        None => SlotState::Damaged,
     }
 }
 

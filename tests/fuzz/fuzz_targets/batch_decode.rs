@@ -18,9 +18,9 @@ fuzz_target!(|bytes: &[u8]| {
         assert!(batch.last_ops().len() <= batch.records.len());
     }
     let block = sealed_block(with_magic(bytes, b"BSEG"), CRC_AT);
-    if let Ok(header) = SegmentHeader::decode(&block) {
+    if let Some(header) = SegmentHeader::decode(&block) {
         let mut again = vec![0; block.len()];
         header.encode(&mut again);
-        assert_eq!(SegmentHeader::decode(&again), Ok(header));
+        assert_eq!(SegmentHeader::decode(&again), Some(header));
     }
 });

@@ -17,9 +17,9 @@ fuzz_target!(|bytes: &[u8]| {
         assert_eq!(Superblock::decode(&again), Ok(superblock));
     }
     let block = sealed_block(with_magic(bytes, b"BVOT"), CRC_AT);
-    if let Ok(slot) = VoteSlot::decode(&block) {
+    if let Some(slot) = VoteSlot::decode(&block) {
         let mut again = vec![0; block.len()];
         slot.encode(&mut again);
-        assert_eq!(VoteSlot::decode(&again), Ok(slot));
+        assert_eq!(VoteSlot::decode(&again), Some(slot));
     }
 });
