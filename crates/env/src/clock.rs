@@ -1,4 +1,3 @@
-use std::future::Future;
 use std::time::Duration;
 
 /// A point on the monotonic clock: nanoseconds since an arbitrary origin, fixed for this process.

@@ -11,7 +11,6 @@
 //! - Writing or discarding past the end fails with `InvalidInput` and changes nothing. On a file
 //!   opened read-only, both fail with `PermissionDenied`.
 
-use std::future::Future;
 use std::io;
 use std::ops::Range;
 use std::path::Path;

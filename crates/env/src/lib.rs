@@ -22,8 +22,10 @@ pub mod planted;
 pub mod raft_runtime;
 pub mod record;
 pub mod spawn;
+mod stream;
 
-pub use dispatch::{AnyFile, AnyListener, AnyStream, Detached, Env};
+pub use dispatch::{AnyFile, AnyListener, Env};
+pub use stream::{AnyStream, Detached};
 
 use crate::clock::Clock;
 use crate::disk::Disk;

@@ -1,10 +1,6 @@
 //! This crate's memory budgets, and the limits that several of its files share (guarantee
 //! **bounded**).
 
-/// How many times in a row a disk operation may return EINTR or EAGAIN without progress before it
-/// fails with that error.
-pub const RING_PUT_OFF_MAX: u32 = 1000;
-
 /// The send buffer of a client's Unix socket, in bytes; Linux doubles it. Its default holds less
 /// than two replies of 128 KiB. Only what the client has not read takes memory.
 pub const UNIX_SEND_BYTES: usize = 1 << 20;

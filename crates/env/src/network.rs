@@ -1,5 +1,4 @@
 use std::fmt;
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -60,12 +59,6 @@ pub trait Network {
         &self,
         address: &Address,
     ) -> impl Future<Output = io::Result<Self::Listener>> + 'static;
-
-    /// Resolves a host name to its current addresses; any other address is returned unchanged. The
-    /// name server may take many seconds.
-    fn resolve(&self, address: &Address) -> impl Future<Output = io::Result<Vec<Address>>> {
-        std::future::ready(Ok(vec![address.clone()]))
-    }
 
     /// Connects. No timeout of its own.
     fn connect(

@@ -15,9 +15,7 @@ pub mod queue;
 pub mod watch;
 
 use std::cell::Cell;
-use std::future::Future;
 use std::hash::{BuildHasher, RandomState};
-use std::io;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -100,14 +98,6 @@ impl AsyncRuntime for RaftRuntime {
     {
         self.tokio.block_on(future)
     }
-
-    fn spawn_blocking<F, T>(f: F) -> impl Future<Output = Result<T, io::Error>> + Send
-    where
-        F: FnOnce() -> T + Send + 'static,
-        T: Send + 'static,
-    {
-        TokioRuntime::spawn_blocking(f)
-    }
 }
 
 thread_local! {
@@ -129,19 +119,8 @@ pub fn seed_thread(seed: u64) {
 #[derive(Debug)]
 pub struct ThreadRng(());
 
-impl ThreadRng {
-    fn next(&mut self) -> u64 {
-        RNG.with(|rng| {
-            let state = rng.get().unwrap_or_else(|| RandomState::new().hash_one(0u8));
-            let (next, output) = splitmix(state);
-            rng.set(Some(next));
-            output
-        })
-    }
-}
-
 /// SplitMix64: the next state, and the output for it.
-fn splitmix(state: u64) -> (u64, u64) {
+pub(crate) fn splitmix(state: u64) -> (u64, u64) {
     let next = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mixed = (next ^ (next >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -152,16 +131,19 @@ impl rand::TryRng for ThreadRng {
     type Error = !;
 
     fn try_next_u32(&mut self) -> Result<u32, !> {
-        Ok((self.next() >> 32) as u32)
+        Ok((self.try_next_u64()? >> 32) as u32)
     }
 
     fn try_next_u64(&mut self) -> Result<u64, !> {
-        Ok(self.next())
+        let state = RNG.get().unwrap_or_else(|| RandomState::new().hash_one(0u8));
+        let (next, output) = splitmix(state);
+        RNG.set(Some(next));
+        Ok(output)
     }
 
     fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), !> {
         for chunk in bytes.chunks_mut(8) {
-            chunk.copy_from_slice(&self.next().to_le_bytes()[..chunk.len()]);
+            chunk.copy_from_slice(&self.try_next_u64()?.to_le_bytes()[..chunk.len()]);
         }
         Ok(())
     }
@@ -231,16 +213,9 @@ pub fn to_tokio(duration: Duration) -> Duration {
     Duration::from_nanos(u64::try_from(scaled).unwrap_or(u64::MAX))
 }
 
-/// A point of the node's monotonic clock, as the consensus library uses it.
+/// A point of the node's monotonic clock, as the consensus library uses it: see [`node_nanos`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RaftInstant(i64);
-
-impl RaftInstant {
-    /// Nanoseconds since the start of the clock, see [`node_nanos`].
-    pub fn nanos(self) -> i64 {
-        self.0
-    }
-}
 
 fn nanos_of(duration: Duration) -> i64 {
     i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)

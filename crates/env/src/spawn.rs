@@ -1,4 +1,3 @@
-use std::future::Future;
 use std::pin::Pin;
 
 /// Starts tasks on the shard's thread.

@@ -12,9 +12,9 @@ use std::task::Poll;
 
 use ballast_block::AlignedBuf;
 use ballast_env::disk::{Disk, File, OpenMode};
-use ballast_env::linux::{LinuxEnv, LinuxShard, LinuxStream, SyncBy};
-use ballast_env::network::{Address, Listener, Network};
-use ballast_env::{Env, conformance};
+use ballast_env::linux::{LinuxEnv, LinuxShard, SyncBy};
+use ballast_env::network::Address;
+use ballast_env::{AnyStream, Env, conformance};
 use nix::sys::socket::{getsockopt, sockopt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -77,7 +77,7 @@ fn conformance_of_each_way_to_sync() {
     for sync_by in [SyncBy::Flag, SyncBy::Flush] {
         let folder = Folder::new("conformance-sync");
         on_a_shard(async |env| {
-            conformance::disk::all(&Env::linux(env.sync_by(sync_by)), &folder.0).await
+            conformance::files(&Env::linux(env.sync_by(sync_by)), &folder.0).await
         });
     }
 }
@@ -86,7 +86,7 @@ fn conformance_of_each_way_to_sync() {
 fn conformance_over_unix_sockets() {
     // Socket paths are limited to 108 bytes, so use a short one.
     let address = Address::Unix(PathBuf::from(format!("/tmp/ballast-{}.sock", std::process::id())));
-    on_a_shard(async |env| conformance::network::all(&Env::linux(env), &address).await);
+    on_a_shard(async |env| conformance::connections(&Env::linux(env), &address).await);
     let Address::Unix(path) = address else { unreachable!() };
     std::fs::remove_file(path).unwrap();
 }
@@ -96,6 +96,7 @@ fn a_socket_in_use_is_not_replaced() {
     let path = PathBuf::from(format!("/tmp/ballast-used-{}.sock", std::process::id()));
     let address = Address::Unix(path.clone());
     on_a_shard(async |env| {
+        let env = Env::linux(env);
         let listener = env.listen(&address).await.unwrap();
         let error = env.listen(&address).await.err().unwrap();
         assert_eq!(error.kind(), ErrorKind::AddrInUse);
@@ -106,6 +107,7 @@ fn a_socket_in_use_is_not_replaced() {
     std::fs::remove_file(&path).unwrap();
     std::fs::write(&path, "not a socket").unwrap();
     on_a_shard(async |env| {
+        let env = Env::linux(env);
         assert_eq!(env.listen(&address).await.err().unwrap().kind(), ErrorKind::AddrInUse);
     });
     assert_eq!(std::fs::read(&path).unwrap(), b"not a socket");
@@ -113,8 +115,8 @@ fn a_socket_in_use_is_not_replaced() {
 }
 
 /// Sends back what it reads until the client ends.
-async fn echo(mut stream: LinuxStream) {
-    if let LinuxStream::Tcp(socket) = &stream {
+async fn echo(mut stream: AnyStream) {
+    if let AnyStream::Tcp(socket) = &stream {
         assert!(socket.nodelay().unwrap());
         assert!(getsockopt(socket, sockopt::KeepAlive).unwrap());
         assert!(getsockopt(socket, sockopt::TcpUserTimeout).unwrap() > 0);
@@ -130,6 +132,7 @@ async fn echo(mut stream: LinuxStream) {
 
 fn goes_on_at_another_shard(address: &Address) {
     on_a_shard(async |env| {
+        let env = Env::linux(env);
         let listener = env.listen(address).await.unwrap();
         let (client, server) = tokio::join!(env.connect(&listener.address()), listener.accept());
         let (mut client, mut server) = (client.unwrap(), server.unwrap().0);

@@ -5,6 +5,7 @@
 
 use ballast_block::limits::CONNECTION_INFLIGHT_BYTES_MAX;
 use bytes::Buf;
+use slab::Slab;
 
 use crate::limits::CONNECTION_INFLIGHT_COMMANDS_MAX;
 use crate::memory::Share;
@@ -12,9 +13,7 @@ use crate::reply_queue::ReplyQueue;
 
 /// All that is in flight on one connection. `R` is what the protocol keeps for a reply.
 pub struct InFlight<R> {
-    slots: Vec<Option<Pending<R>>>,
-    free: Vec<usize>,
-    count: usize,
+    slots: Slab<Pending<R>>,
     bytes: usize,
     last_number: u64,
 }
@@ -38,7 +37,7 @@ pub struct CommandId {
 
 impl<R> Default for InFlight<R> {
     fn default() -> Self {
-        Self { slots: Vec::new(), free: Vec::new(), count: 0, bytes: 0, last_number: 0 }
+        Self { slots: Slab::new(), bytes: 0, last_number: 0 }
     }
 }
 
@@ -46,7 +45,7 @@ impl<R> InFlight<R> {
     /// Whether this connection's limits allow another command of `cost` bytes. Unsent replies count
     /// against them.
     pub fn has_space(&self, cost: usize, replies: &ReplyQueue) -> bool {
-        self.count < CONNECTION_INFLIGHT_COMMANDS_MAX
+        self.count() < CONNECTION_INFLIGHT_COMMANDS_MAX
             && self.held(replies) + cost <= CONNECTION_INFLIGHT_BYTES_MAX
     }
 
@@ -74,14 +73,9 @@ impl<R> InFlight<R> {
     }
 
     pub fn insert(&mut self, reply: R, cost: usize) -> CommandId {
-        let slot = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(None);
-            self.slots.len() - 1
-        });
         self.last_number += 1;
         let number = self.last_number;
-        self.slots[slot] = Some(Pending { number, reply, cost });
-        self.count += 1;
+        let slot = self.slots.insert(Pending { number, reply, cost });
         self.bytes += cost;
         CommandId { slot, number }
     }
@@ -89,24 +83,21 @@ impl<R> InFlight<R> {
     /// # Panics
     /// When the command is not in flight: a bug of the caller.
     pub fn remove(&mut self, id: CommandId) -> R {
-        let pending = self.slots.get_mut(id.slot).and_then(Option::take);
-        let pending = pending.expect("only commands in flight are completed");
+        let pending =
+            self.slots.try_remove(id.slot).expect("only commands in flight are completed");
         assert_eq!(pending.number, id.number, "a command was completed twice");
-        self.free.push(id.slot);
-        self.count -= 1;
         self.bytes -= pending.cost;
         pending.reply
     }
 
     /// What was kept for a command.
     pub fn reply(&self, id: CommandId) -> &R {
-        let pending = self.slots.get(id.slot).and_then(Option::as_ref);
-        let pending = pending.filter(|pending| pending.number == id.number);
+        let pending = self.slots.get(id.slot).filter(|pending| pending.number == id.number);
         &pending.expect("only commands in flight are asked for").reply
     }
 
     pub fn count(&self) -> usize {
-        self.count
+        self.slots.len()
     }
 }
 

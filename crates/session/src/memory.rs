@@ -230,6 +230,15 @@ mod tests {
         }
     }
 
+    /// Has `share` wait for `held` bytes, which must not fit. Returns the count of its wake-ups.
+    #[track_caller]
+    fn wait_for(share: &mut Share, held: usize) -> Arc<Count> {
+        let woken = Arc::<Count>::default();
+        assert!(!share.grow(held));
+        assert!(share.poll_capacity(&Waker::from(woken.clone())).is_pending());
+        woken
+    }
+
     #[test]
     fn every_connection_has_its_own_allowance() {
         let memory = RequestMemory::new(LARGEST);
@@ -253,10 +262,8 @@ mod tests {
         let mut modest: Vec<Share> = (0..many).map(|_| Share::new(memory.clone(), OWN)).collect();
         assert!(modest.iter_mut().all(|one| one.grow(OWN + 1) && one.grow(OWN + LITTLE)));
         assert!(!modest[0].grow(OWN + LITTLE + 1), "that is not little");
-        let woken = Arc::<Count>::default();
         let mut late = Share::new(memory.clone(), OWN);
-        assert!(!late.grow(OWN + 1));
-        assert!(late.poll_capacity(&Waker::from(woken.clone())).is_pending());
+        let woken = wait_for(&mut late, OWN + 1);
         modest[1].settle(OWN);
         assert!(woken.taken() > 0 && late.grow(OWN + 1), "behind one that waits for long");
         // A connection that outgrows the reserve is charged to the common budget instead.
@@ -270,12 +277,9 @@ mod tests {
     fn waiters_are_served_in_arrival_order() {
         let memory = RequestMemory::new(LARGEST);
         let [mut holder, mut large, mut small] = [(); 3].map(|()| Share::new(memory.clone(), OWN));
-        let (large_woken, small_woken) = (Arc::<Count>::default(), Arc::<Count>::default());
         assert!(holder.grow(OWN + LARGEST));
-        assert!(!large.grow(OWN + LARGEST));
-        assert!(large.poll_capacity(&Waker::from(large_woken.clone())).is_pending());
-        assert!(!small.grow(OWN + 1));
-        assert!(small.poll_capacity(&Waker::from(small_woken.clone())).is_pending());
+        let large_woken = wait_for(&mut large, OWN + LARGEST);
+        let small_woken = wait_for(&mut small, OWN + 1);
 
         holder.settle(OWN + 4096);
         assert_eq!((large_woken.taken(), small_woken.taken()), (1, 0));
@@ -299,12 +303,9 @@ mod tests {
     fn a_waiter_that_no_longer_needs_memory_leaves_the_queue() {
         let memory = RequestMemory::new(LARGEST);
         let [mut holder, mut first, mut next] = [(); 3].map(|()| Share::new(memory.clone(), OWN));
-        let woken = Arc::<Count>::default();
         assert!(holder.grow(OWN + LARGEST - 4096) && first.grow(OWN + 4096));
-        assert!(!first.grow(OWN + 8192));
-        assert!(first.poll_capacity(Waker::noop()).is_pending());
-        assert!(!next.grow(OWN + 4096));
-        assert!(next.poll_capacity(&Waker::from(woken.clone())).is_pending());
+        wait_for(&mut first, OWN + 8192);
+        let woken = wait_for(&mut next, OWN + 4096);
         first.settle(0);
         assert!(first.grow(OWN), "its own, without the memory of all");
         assert!(woken.taken() > 0);
@@ -315,12 +316,9 @@ mod tests {
     fn a_dropped_waiter_leaves_the_queue() {
         let memory = RequestMemory::new(LARGEST);
         let [mut holder, mut gone, mut next] = [(); 3].map(|()| Share::new(memory.clone(), OWN));
-        let woken = Arc::<Count>::default();
         assert!(holder.grow(OWN + LARGEST - 4096));
-        assert!(!gone.grow(OWN + LARGEST));
-        assert!(gone.poll_capacity(Waker::noop()).is_pending());
-        assert!(!next.grow(OWN + 4096));
-        assert!(next.poll_capacity(&Waker::from(woken.clone())).is_pending());
+        wait_for(&mut gone, OWN + LARGEST);
+        let woken = wait_for(&mut next, OWN + 4096);
         drop(gone);
         assert_eq!(woken.taken(), 1);
         assert!(next.grow(OWN + 4096));

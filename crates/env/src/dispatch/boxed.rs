@@ -1,31 +1,30 @@
-//! The backend's traits once more with boxed futures, so that they can stand behind a pointer.
+//! The backend's traits once more with boxed futures, so that they can stand behind a pointer, and
+//! the files and listeners that hold such a pointer. Write path: step 5 (append).
 //!
-//! Every backend implements these by the blanket implementations here. Each calls the backend at
-//! once and only boxes what it returns: the simulator's order of events must not change.
+//! Every backend but Linux implements these by the blanket implementations here. Each calls the
+//! backend at once and only boxes what it returns: the simulator's order of events must not change.
 
-use std::future::Future;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::pin::Pin;
 use std::time::Duration;
 
 use ballast_block::AlignedBuf;
 use bytes::Bytes;
-use futures_util::future::{LocalBoxFuture, TryFutureExt};
-use tokio::io::{AsyncRead, AsyncWrite};
+use futures_util::future::{Either, LocalBoxFuture, TryFutureExt};
 
-use super::{AnyFile, AnyListener, AnyStream};
-use crate::Backend;
+use super::Kind;
 use crate::clock::{Clock, Instant};
 use crate::disk::{Disk, File, OpenMode};
 use crate::entropy::Entropy;
+use crate::linux::{LinuxFile, LinuxListener};
 use crate::network::{Address, Listener};
 use crate::planted::Planted;
 use crate::spawn::Spawn;
+use crate::{AnyStream, Backend};
 
 /// An operation that borrows nothing.
-pub(super) type Pending<T> = Pin<Box<dyn Future<Output = T>>>;
+pub(super) type Pending<T> = LocalBoxFuture<'static, T>;
 
 pub(super) trait BoxedDisk {
     fn open_boxed(&self, path: &Path, mode: OpenMode) -> Pending<io::Result<AnyFile>>;
@@ -33,7 +32,7 @@ pub(super) trait BoxedDisk {
 
 impl<D: Disk> BoxedDisk for D {
     fn open_boxed(&self, path: &Path, mode: OpenMode) -> Pending<io::Result<AnyFile>> {
-        Box::pin(self.open(path, mode).map_ok(AnyFile::boxed))
+        Box::pin(self.open(path, mode).map_ok(|file| AnyFile(Kind::Boxed(Box::new(file)))))
     }
 }
 
@@ -42,10 +41,6 @@ pub(super) trait BoxedBackend: BoxedDisk + Entropy + Planted + Spawn {
     fn wall_ms(&self) -> u64;
     fn sleep_boxed(&self, duration: Duration) -> Pending<()>;
     fn listen_boxed(&self, address: &Address) -> Pending<io::Result<AnyListener>>;
-    fn resolve_boxed<'a>(
-        &'a self,
-        address: &'a Address,
-    ) -> LocalBoxFuture<'a, io::Result<Vec<Address>>>;
     fn connect_boxed(&self, address: &Address) -> Pending<io::Result<AnyStream>>;
 }
 
@@ -63,18 +58,11 @@ impl<B: Backend> BoxedBackend for B {
     }
 
     fn listen_boxed(&self, address: &Address) -> Pending<io::Result<AnyListener>> {
-        Box::pin(self.listen(address).map_ok(AnyListener::boxed))
-    }
-
-    fn resolve_boxed<'a>(
-        &'a self,
-        address: &'a Address,
-    ) -> LocalBoxFuture<'a, io::Result<Vec<Address>>> {
-        Box::pin(self.resolve(address))
+        Box::pin(self.listen(address).map_ok(|bound| AnyListener(Kind::Boxed(Box::new(bound)))))
     }
 
     fn connect_boxed(&self, address: &Address) -> Pending<io::Result<AnyStream>> {
-        Box::pin(self.connect(address).map_ok(AnyStream::boxed))
+        Box::pin(self.connect(address).map_ok(|stream| AnyStream::Boxed(Box::new(stream))))
     }
 }
 
@@ -113,9 +101,61 @@ impl<F: File> BoxedFile for F {
     }
 }
 
-pub(super) trait BoxedStream: AsyncRead + AsyncWrite + Unpin {}
+/// An open file or device of any backend.
+pub struct AnyFile(pub(super) Kind<LinuxFile, Box<dyn BoxedFile>>);
 
-impl<S: AsyncRead + AsyncWrite + Unpin> BoxedStream for S {}
+/// Starts an operation on the file of either kind.
+macro_rules! start {
+    ($self:ident.$operation:ident($($argument:ident),*)) => {
+        match &$self.0 {
+            Kind::Linux(file) => Either::Left(File::$operation(file, $($argument),*)),
+            Kind::Boxed(file) => Either::Right(file.$operation($($argument),*)),
+        }
+    };
+}
+
+impl File for AnyFile {
+    fn size(&self) -> u64 {
+        match &self.0 {
+            Kind::Linux(file) => File::size(file),
+            Kind::Boxed(file) => file.size(),
+        }
+    }
+
+    fn read_at(
+        &self,
+        offset: u64,
+        buffer: AlignedBuf,
+    ) -> impl Future<Output = (io::Result<()>, AlignedBuf)> + 'static {
+        start!(self.read_at(offset, buffer))
+    }
+
+    fn write_at(
+        &self,
+        offset: u64,
+        parts: Vec<Bytes>,
+    ) -> impl Future<Output = io::Result<()>> + 'static {
+        start!(self.write_at(offset, parts))
+    }
+
+    fn next_unwritten(
+        &self,
+        within: Range<u64>,
+    ) -> impl Future<Output = io::Result<Option<Range<u64>>>> + 'static {
+        start!(self.next_unwritten(within))
+    }
+
+    fn wants_discards(&self) -> bool {
+        match &self.0 {
+            Kind::Linux(file) => File::wants_discards(file),
+            Kind::Boxed(file) => file.wants_discards(),
+        }
+    }
+
+    fn discard(&self, offset: u64, length: u64) -> impl Future<Output = io::Result<()>> + 'static {
+        start!(self.discard(offset, length))
+    }
+}
 
 pub(super) trait BoxedListener {
     fn accept(&self) -> LocalBoxFuture<'_, io::Result<(AnyStream, String)>>;
@@ -124,10 +164,29 @@ pub(super) trait BoxedListener {
 
 impl<L: Listener> BoxedListener for L {
     fn accept(&self) -> LocalBoxFuture<'_, io::Result<(AnyStream, String)>> {
-        Box::pin(Listener::accept(self).map_ok(|(stream, peer)| (AnyStream::boxed(stream), peer)))
+        let accepting = Listener::accept(self);
+        Box::pin(accepting.map_ok(|(stream, peer)| (AnyStream::Boxed(Box::new(stream)), peer)))
     }
 
     fn address(&self) -> Address {
         Listener::address(self)
+    }
+}
+
+pub struct AnyListener(pub(super) Kind<LinuxListener, Box<dyn BoxedListener>>);
+
+impl AnyListener {
+    pub async fn accept(&self) -> io::Result<(AnyStream, String)> {
+        match &self.0 {
+            Kind::Linux(listener) => listener.accept().await,
+            Kind::Boxed(listener) => listener.accept().await,
+        }
+    }
+
+    pub fn address(&self) -> Address {
+        match &self.0 {
+            Kind::Linux(listener) => listener.address(),
+            Kind::Boxed(listener) => listener.address(),
+        }
     }
 }

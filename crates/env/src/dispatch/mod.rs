@@ -4,31 +4,26 @@
 //! the crates above are compiled once, not once per backend. Never adds behaviour of its own.
 
 mod boxed;
-mod file;
-mod socket;
 
-use std::future::Future;
 use std::io;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::{Either, TryFutureExt};
+use futures_util::future::{Either, FutureExt, TryFutureExt};
 
-pub use file::AnyFile;
-pub use socket::{AnyListener, AnyStream, Detached};
+pub use boxed::{AnyFile, AnyListener};
 
 use boxed::{BoxedBackend, BoxedDisk};
 
-use crate::Backend;
 use crate::clock::{Clock, Instant};
 use crate::disk::{Disk, OpenMode};
-use crate::entropy::Entropy;
 use crate::knobs::Knob;
-use crate::linux::{LinuxEnv, LinuxShard};
-use crate::network::{Address, Network};
+use crate::linux::{self, LinuxEnv, LinuxShard};
+use crate::network::Address;
 use crate::planted::PlantedBug;
-use crate::spawn::{Spawn, Task};
+use crate::spawn::Task;
+use crate::{AnyStream, Backend};
 
 /// One of two implementations of something: Linux's own, or any other behind a pointer.
 #[derive(Clone)]
@@ -82,14 +77,14 @@ impl Env {
     #[inline]
     pub fn now(&self) -> Instant {
         match &self.backend {
-            Kind::Linux(linux) => Clock::now(linux),
+            Kind::Linux(_) => linux::now(),
             Kind::Boxed(other) => other.now(),
         }
     }
 
     pub fn wall_ms(&self) -> u64 {
         match &self.backend {
-            Kind::Linux(linux) => Clock::wall_ms(linux),
+            Kind::Linux(_) => linux::wall_ms(),
             Kind::Boxed(other) => other.wall_ms(),
         }
     }
@@ -97,14 +92,14 @@ impl Env {
     #[inline]
     pub fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + use<> {
         match &self.backend {
-            Kind::Linux(_) => Either::Left(crate::linux::sleep(duration)),
+            Kind::Linux(_) => Either::Left(linux::sleep(duration)),
             Kind::Boxed(other) => Either::Right(other.sleep_boxed(duration)),
         }
     }
 
     pub fn random_u64(&self) -> u64 {
         match &self.backend {
-            Kind::Linux(linux) => linux.random_u64(),
+            Kind::Linux(_) => linux::random_u64(),
             Kind::Boxed(other) => other.random_u64(),
         }
     }
@@ -119,7 +114,7 @@ impl Env {
 
     pub fn spawn(&self, future: impl Future<Output = ()> + 'static) -> Task {
         match &self.backend {
-            Kind::Linux(linux) => linux.spawn(Box::pin(future)),
+            Kind::Linux(_) => Task::start(Box::pin(future)),
             Kind::Boxed(other) => other.spawn(Box::pin(future)),
         }
     }
@@ -148,25 +143,28 @@ impl Env {
         path: &Path,
         mode: OpenMode,
     ) -> impl Future<Output = io::Result<AnyFile>> + use<> {
-        let opening: boxed::Pending<io::Result<AnyFile>> = match (&self.disk, &self.backend) {
+        match (&self.disk, &self.backend) {
             (Some(disk), _) => disk.open_boxed(path, mode),
-            (None, Kind::Linux(linux)) => Box::pin(linux.open(path, mode).map_ok(AnyFile::linux)),
+            (None, Kind::Linux(linux)) => {
+                linux.open(path, mode).map_ok(|file| AnyFile(Kind::Linux(file))).boxed_local()
+            }
             (None, Kind::Boxed(other)) => other.open_boxed(path, mode),
-        };
-        opening
+        }
     }
 
     pub async fn listen(&self, address: &Address) -> io::Result<AnyListener> {
         match &self.backend {
-            Kind::Linux(linux) => linux.listen(address).await.map(AnyListener::linux),
+            Kind::Linux(_) => Ok(AnyListener(Kind::Linux(linux::listen(address).await?))),
             Kind::Boxed(other) => other.listen_boxed(address).await,
         }
     }
 
+    /// Resolves a host name to its current addresses; any other address is returned unchanged. The
+    /// name server may take many seconds. Only Linux has one.
     pub async fn resolve(&self, address: &Address) -> io::Result<Vec<Address>> {
-        match &self.backend {
-            Kind::Linux(linux) => linux.resolve(address).await,
-            Kind::Boxed(other) => other.resolve_boxed(address).await,
+        match (&self.backend, address) {
+            (Kind::Linux(_), Address::Host(name, port)) => linux::resolve(name, *port).await,
+            _ => Ok(vec![address.clone()]),
         }
     }
 
@@ -174,11 +172,10 @@ impl Env {
         &self,
         address: &Address,
     ) -> impl Future<Output = io::Result<AnyStream>> + use<> {
-        let connecting: boxed::Pending<io::Result<AnyStream>> = match &self.backend {
-            Kind::Linux(linux) => Box::pin(linux.connect(address).map_ok(AnyStream::linux)),
+        match &self.backend {
+            Kind::Linux(_) => linux::connect(address.clone()).boxed_local(),
             Kind::Boxed(other) => other.connect_boxed(address),
-        };
-        connecting
+        }
     }
 }
 

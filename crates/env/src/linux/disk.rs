@@ -3,7 +3,6 @@
 //! Owns argument checks and the choice of system call. Never splits, merges or orders writes beyond
 //! what one `write_at` asks for.
 
-use std::future::Future;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -11,11 +10,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ballast_block::buffer::is_block_aligned;
-use ballast_block::{AlignedBuf, BLOCK_SIZE};
+use ballast_block::{AlignedBuf, ByteRange};
 use bytes::Bytes;
 
 use super::open::{Handle, Kind, open};
-use super::operation::{Operation, total};
+use super::operation::{Operation, Work, total};
 use super::ring::Ring;
 use super::{LinuxEnv, extents};
 use crate::disk::{Disk, File, OpenMode};
@@ -45,7 +44,7 @@ pub struct LinuxFile {
 
 impl File for LinuxFile {
     fn size(&self) -> u64 {
-        self.handle.size()
+        self.handle.size
     }
 
     fn read_at(
@@ -59,13 +58,14 @@ impl File for LinuxFile {
             if let Err(error) = check_blocks(offset, length) {
                 return (Err(error), buffer);
             }
-            if offset.checked_add(length).is_none_or(|end| end > handle.size()) {
+            if offset.checked_add(length).is_none_or(|end| end > handle.size) {
                 return (Err(io::ErrorKind::UnexpectedEof.into()), buffer);
             }
             if buffer.is_empty() {
                 return (Ok(()), buffer);
             }
-            let (result, operation) = ring.run(Operation::read(handle, offset, buffer)).await;
+            let read = Operation::new(handle, offset, Work::Read(buffer));
+            let (result, operation) = ring.run(read).await;
             (result, operation.into_buffer())
         }
     }
@@ -86,7 +86,8 @@ impl File for LinuxFile {
             if parts.is_empty() {
                 return Ok(());
             }
-            ring.run(Operation::write(handle, offset, parts)).await.0
+            let work = Work::Write { parts, vectors: Vec::new() };
+            ring.run(Operation::new(handle, offset, work)).await.0
         }
     }
 
@@ -99,7 +100,7 @@ impl File for LinuxFile {
     }
 
     fn wants_discards(&self) -> bool {
-        self.handle.kind() == Kind::Device
+        self.handle.kind == Kind::Device
     }
 
     /// Issues BLKDISCARD on a device and punches a hole in a regular file. The file system reclaims
@@ -113,9 +114,11 @@ impl File for LinuxFile {
             if length == 0 {
                 return Ok(());
             }
-            let result = match handle.kind() {
+            let result = match handle.kind {
                 Kind::Device => blocking(move || handle.discard_device(offset, length)).await,
-                Kind::Regular => ring.run(Operation::punch(handle, offset, length)).await.0,
+                Kind::Regular => {
+                    ring.run(Operation::new(handle, offset, Work::Punch(length))).await.0
+                }
             };
             match result {
                 // Best effort: some devices and file systems don't support discards.
@@ -127,18 +130,15 @@ impl File for LinuxFile {
 }
 
 fn check_blocks(offset: u64, length: u64) -> io::Result<()> {
-    let block = BLOCK_SIZE as u64;
-    if offset.is_multiple_of(block) && length.is_multiple_of(block) {
-        return Ok(());
-    }
-    Err(invalid("offset and length must be whole blocks"))
+    let is_aligned = ByteRange::new(offset, length).is_block_aligned();
+    is_aligned.ok_or_else(|| invalid("offset and length must be whole blocks"))
 }
 
 fn check_range(handle: &Handle, offset: u64, length: u64) -> io::Result<()> {
     if !handle.is_writable() {
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, "opened for reading only"));
     }
-    if offset.checked_add(length).is_none_or(|end| end > handle.size()) {
+    if offset.checked_add(length).is_none_or(|end| end > handle.size) {
         return Err(invalid("the range ends behind the end of the file"));
     }
     Ok(())

@@ -67,9 +67,9 @@ mod call {
 /// See [`crate::disk::File::next_unwritten`]. Only ext4 and XFS are asked. One that copies on
 /// write, such as btrfs, would spend a file's reserved space on zeroes.
 pub(super) fn next_unwritten(file: &Handle, within: Range<u64>) -> io::Result<Option<Range<u64>>> {
-    let (mut start, end) = (within.start, within.end.min(file.size()));
+    let (mut start, end) = (within.start, within.end.min(file.size));
     let kind = fstatfs(file.as_file())?.filesystem_type();
-    let overwrites = file.kind() == Kind::Regular && [EXT4_SUPER_MAGIC, XFS].contains(&kind);
+    let overwrites = file.kind == Kind::Regular && [EXT4_SUPER_MAGIC, XFS].contains(&kind);
     while overwrites && start < end {
         let (length, flags, extent_count) = (end - start, FIEMAP_FLAG_SYNC, EXTENTS_MAX as u32);
         let head = Head { start, length, flags, extent_count, ..Head::default() };

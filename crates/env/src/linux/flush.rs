@@ -9,9 +9,10 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
 use io_uring::{opcode, squeue, types};
+use slab::Slab;
 
 use super::open::Handle;
-use crate::limits::RING_PUT_OFF_MAX;
+use super::operation::should_retry;
 
 /// How writes of regular files are made durable (devices always use the flag).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,7 +32,7 @@ pub enum SyncBy {
 /// flushes and writes together never outnumber the permits.
 #[derive(Default)]
 pub(super) struct Flushes {
-    files: Vec<Option<File>>,
+    files: Slab<File>,
 }
 
 struct File {
@@ -40,24 +41,13 @@ struct File {
     running: Vec<usize>,
     /// Slots of the writes that completed after that flush started.
     waiting: Vec<usize>,
-    put_off: u32,
-}
-
-impl File {
-    fn entry(&self) -> squeue::Entry {
-        entry(&self.handle)
-    }
+    retries: u32,
 }
 
 /// The submission entry that flushes a file.
 pub(super) fn entry(handle: &Handle) -> squeue::Entry {
     let fd = types::Fd(handle.as_raw_fd());
     opcode::Fsync::new(fd).flags(types::FsyncFlags::DATASYNC).build()
-}
-
-/// Whether the result asks for a retry.
-pub(super) fn is_put_off(result: i32) -> bool {
-    matches!(-result, libc::EINTR | libc::EAGAIN)
 }
 
 pub(super) enum Flushed {
@@ -70,39 +60,33 @@ pub(super) enum Flushed {
 impl Flushes {
     /// The write in `slot` is complete and waits for a flush.
     pub(super) fn add(&mut self, handle: &Arc<Handle>, slot: usize) {
-        let known = self.files.iter_mut().flatten().find(|file| Arc::ptr_eq(&file.handle, handle));
-        if let Some(file) = known {
-            file.waiting.push(slot);
-            return;
-        }
-        let handle = handle.clone();
-        let file = Some(File { handle, running: Vec::new(), waiting: vec![slot], put_off: 0 });
-        match self.files.iter_mut().find(|place| place.is_none()) {
-            Some(place) => *place = file,
-            None => self.files.push(file),
+        match self.files.iter_mut().find(|(_, file)| Arc::ptr_eq(&file.handle, handle)) {
+            Some((_, file)) => file.waiting.push(slot),
+            None => {
+                let handle = handle.clone();
+                self.files.insert(File {
+                    handle,
+                    running: Vec::new(),
+                    waiting: vec![slot],
+                    retries: 0,
+                });
+            }
         }
     }
 
     /// Returns the next flush to submit, with its number.
     pub(super) fn next(&mut self) -> Option<(usize, squeue::Entry)> {
-        self.files.iter_mut().enumerate().find_map(|(number, place)| {
-            let file = place.as_mut()?;
-            if !file.running.is_empty() || file.waiting.is_empty() {
-                return None;
-            }
-            file.running = std::mem::take(&mut file.waiting);
-            Some((number, file.entry()))
-        })
+        let is_due = |file: &File| file.running.is_empty() && !file.waiting.is_empty();
+        let (number, file) = self.files.iter_mut().find(|(_, file)| is_due(file))?;
+        file.running = std::mem::take(&mut file.waiting);
+        Some((number, entry(&file.handle)))
     }
 
     pub(super) fn complete(&mut self, number: usize, result: i32) -> Flushed {
-        let place = &mut self.files[number];
-        let file = place.as_mut().expect("a flush in flight keeps its file");
-        if is_put_off(result) && file.put_off < RING_PUT_OFF_MAX {
-            file.put_off += 1;
-            return Flushed::Again(file.entry());
+        let file = &mut self.files[number];
+        if should_retry(result, &mut file.retries) {
+            return Flushed::Again(entry(&file.handle));
         }
-        file.put_off = 0;
         let mut ended = std::mem::take(&mut file.running);
         let failed = (result < 0).then_some(-result);
         if failed.is_some() {
@@ -111,7 +95,7 @@ impl Flushes {
             ended.append(&mut file.waiting);
         }
         if file.waiting.is_empty() {
-            *place = None;
+            self.files.remove(number);
         }
         Flushed::Ended(ended, failed)
     }

@@ -1,63 +1,35 @@
 //! TCP and Unix sockets. Write path: steps 1 and 8 (bytes in, response out).
 
-use std::future::Future;
-use std::io::{self, IoSlice};
+use std::io;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
 use ballast_block::limits::UNIX_PATH_BYTES_MAX;
 use nix::sys::socket::{setsockopt, sockopt};
 use nix::{getsockopt_impl, setsockopt_impl, sockopt_impl};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-use super::LinuxEnv;
+use crate::AnyStream;
 use crate::limits::{TCP_SILENCE_SECONDS_MAX, TCP_UNSENT_BYTES_MAX, UNIX_SEND_BYTES};
-use crate::network::{Address, Listener, Network};
+use crate::network::Address;
 
-impl Network for LinuxEnv {
-    type Stream = LinuxStream;
-    type Listener = LinuxListener;
+pub(crate) async fn listen(address: &Address) -> io::Result<LinuxListener> {
+    Ok(match address {
+        Address::Tcp(socket) => LinuxListener::Tcp(TcpListener::bind(socket).await?),
+        Address::Host(name, port) => LinuxListener::Tcp(TcpListener::bind((&**name, *port)).await?),
+        Address::Unix(path) => LinuxListener::Unix(listen_unix(path).await?, path.clone()),
+    })
+}
 
-    fn listen(
-        &self,
-        address: &Address,
-    ) -> impl Future<Output = io::Result<LinuxListener>> + 'static {
-        let address = address.clone();
-        async move {
-            match &address {
-                Address::Tcp(socket) => Ok(LinuxListener::Tcp(TcpListener::bind(socket).await?)),
-                Address::Host(name, port) => {
-                    Ok(LinuxListener::Tcp(TcpListener::bind((&**name, *port)).await?))
-                }
-                Address::Unix(path) => {
-                    Ok(LinuxListener::Unix(listen_unix(path).await?, path.clone()))
-                }
-            }
-        }
-    }
+pub(crate) async fn resolve(name: &str, port: u16) -> io::Result<Vec<Address>> {
+    Ok(tokio::net::lookup_host((name, port)).await?.map(Address::Tcp).collect())
+}
 
-    async fn resolve(&self, address: &Address) -> io::Result<Vec<Address>> {
-        let Address::Host(name, port) = address else { return Ok(vec![address.clone()]) };
-        Ok(tokio::net::lookup_host((&**name, *port)).await?.map(Address::Tcp).collect())
-    }
-
-    fn connect(
-        &self,
-        address: &Address,
-    ) -> impl Future<Output = io::Result<LinuxStream>> + 'static {
-        let address = address.clone();
-        async move {
-            match &address {
-                Address::Tcp(socket) => LinuxStream::tcp(TcpStream::connect(socket).await?),
-                Address::Host(name, port) => {
-                    LinuxStream::tcp(TcpStream::connect((&**name, *port)).await?)
-                }
-                Address::Unix(path) => Ok(LinuxStream::Unix(UnixStream::connect(path).await?)),
-            }
-        }
+pub(crate) async fn connect(address: Address) -> io::Result<AnyStream> {
+    match address {
+        Address::Tcp(socket) => configure(TcpStream::connect(socket).await?),
+        Address::Host(name, port) => configure(TcpStream::connect((name, port)).await?),
+        Address::Unix(path) => Ok(AnyStream::Unix(UnixStream::connect(path).await?)),
     }
 }
 
@@ -99,42 +71,11 @@ async fn listen_unix(path: &Path) -> io::Result<UnixListener> {
     }
 }
 
-#[derive(Debug)]
-pub enum LinuxStream {
-    Tcp(TcpStream),
-    Unix(UnixStream),
-}
-
-impl LinuxStream {
-    fn tcp(stream: TcpStream) -> io::Result<Self> {
-        stream.set_nodelay(true)?;
-        fail_when_silent(&stream)?;
-        setsockopt(&stream, UnsentBytesMax, &TCP_UNSENT_BYTES_MAX)?;
-        Ok(Self::Tcp(stream))
-    }
-
-    pub fn detach(self) -> io::Result<LinuxDetached> {
-        Ok(match self {
-            Self::Tcp(stream) => LinuxDetached::Tcp(stream.into_std()?),
-            Self::Unix(stream) => LinuxDetached::Unix(stream.into_std()?),
-        })
-    }
-}
-
-/// A connection outside of any runtime: the socket with its options, still non-blocking.
-#[derive(Debug)]
-pub enum LinuxDetached {
-    Tcp(std::net::TcpStream),
-    Unix(std::os::unix::net::UnixStream),
-}
-
-impl LinuxDetached {
-    pub fn adopt(self) -> io::Result<LinuxStream> {
-        Ok(match self {
-            Self::Tcp(socket) => LinuxStream::Tcp(TcpStream::from_std(socket)?),
-            Self::Unix(socket) => LinuxStream::Unix(UnixStream::from_std(socket)?),
-        })
-    }
+fn configure(stream: TcpStream) -> io::Result<AnyStream> {
+    stream.set_nodelay(true)?;
+    fail_when_silent(&stream)?;
+    setsockopt(&stream, UnsentBytesMax, &TCP_UNSENT_BYTES_MAX)?;
+    Ok(AnyStream::Tcp(stream))
 }
 
 sockopt_impl!(
@@ -158,76 +99,17 @@ fn fail_when_silent(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Forwards a call to the inner stream.
-macro_rules! inner {
-    ($self:ident, $stream:ident => $call:expr) => {
-        match $self.get_mut() {
-            LinuxStream::Tcp(inner) => {
-                let $stream = Pin::new(inner);
-                $call
-            }
-            LinuxStream::Unix(inner) => {
-                let $stream = Pin::new(inner);
-                $call
-            }
-        }
-    };
-}
-
-impl AsyncRead for LinuxStream {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        inner!(self, stream => stream.poll_read(cx, buffer))
-    }
-}
-
-impl AsyncWrite for LinuxStream {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        inner!(self, stream => stream.poll_write(cx, bytes))
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        inner!(self, stream => stream.poll_write_vectored(cx, parts))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        true
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        inner!(self, stream => stream.poll_flush(cx))
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        inner!(self, stream => stream.poll_shutdown(cx))
-    }
-}
-
-#[derive(Debug)]
-pub enum LinuxListener {
+pub(crate) enum LinuxListener {
     Tcp(TcpListener),
     Unix(UnixListener, PathBuf),
 }
 
-impl Listener for LinuxListener {
-    type Stream = LinuxStream;
-
-    async fn accept(&self) -> io::Result<(LinuxStream, String)> {
+impl LinuxListener {
+    pub(crate) async fn accept(&self) -> io::Result<(AnyStream, String)> {
         match self {
             LinuxListener::Tcp(listener) => loop {
                 match listener.accept().await {
-                    Ok((stream, peer)) => return Ok((LinuxStream::tcp(stream)?, peer.to_string())),
+                    Ok((stream, peer)) => return Ok((configure(stream)?, peer.to_string())),
                     // The client left before it was accepted. Try the next connection.
                     Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                     Err(error) => return Err(error),
@@ -244,12 +126,12 @@ impl Listener for LinuxListener {
                     Some(process) => format!("unix:{} (process {process})", path.display()),
                     None => format!("unix:{}", path.display()),
                 };
-                Ok((LinuxStream::Unix(stream), peer))
+                Ok((AnyStream::Unix(stream), peer))
             }
         }
     }
 
-    fn address(&self) -> Address {
+    pub(crate) fn address(&self) -> Address {
         match self {
             LinuxListener::Tcp(listener) => {
                 Address::Tcp(listener.local_addr().expect("a bound socket has an address"))

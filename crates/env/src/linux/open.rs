@@ -5,7 +5,7 @@
 use std::ffi::CString;
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -71,9 +71,11 @@ impl From<OpenError> for io::Error {
 /// reference to it.
 pub(super) struct Handle {
     descriptor: Descriptor,
-    kind: Kind,
-    size: u64,
-    flushes: bool,
+    pub(super) kind: Kind,
+    /// Its size in bytes, as it was when opened.
+    pub(super) size: u64,
+    /// Whether a write is followed by a flush, instead of carrying RWF_DSYNC.
+    pub(super) flushes: bool,
 }
 
 enum Descriptor {
@@ -100,20 +102,6 @@ nix::ioctl_write_ptr_bad!(
 nix::ioctl_read_bad!(block_is_read_only, nix::request_code_none!(0x12, 94), libc::c_int);
 
 impl Handle {
-    /// Its size in bytes, as it was when opened.
-    pub(super) fn size(&self) -> u64 {
-        self.size
-    }
-
-    pub(super) fn kind(&self) -> Kind {
-        self.kind
-    }
-
-    /// Whether a write is followed by a flush, instead of carrying RWF_DSYNC.
-    pub(super) fn flushes(&self) -> bool {
-        self.flushes
-    }
-
     pub(super) fn is_writable(&self) -> bool {
         matches!(self.descriptor, Descriptor::Locked(_))
     }
@@ -254,19 +242,18 @@ const LOCK_TRIES: u32 = 100;
 const LOCK_PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
 
 fn lock(path: &Path, mut file: File, how: FlockArg) -> Result<Flock<File>, OpenError> {
-    for _ in 1..LOCK_TRIES {
+    for attempt in 0..LOCK_TRIES {
+        if attempt > 0 {
+            // Nothing else runs yet on a shard that opens its pool.
+            std::thread::sleep(LOCK_PAUSE);
+        }
         match Flock::lock(file, how) {
             Ok(locked) => return Ok(locked),
             Err((held, Errno::EWOULDBLOCK)) => file = held,
             Err((_, errno)) => return Err(failed(path, "flock", errno.into())),
         }
-        // Nothing else runs yet on a shard that opens its pool.
-        std::thread::sleep(LOCK_PAUSE);
     }
-    Flock::lock(file, how).map_err(|(_, errno)| match errno {
-        Errno::EWOULDBLOCK => OpenError::Locked(path.to_owned()),
-        _ => failed(path, "flock", errno.into()),
-    })
+    Err(OpenError::Locked(path.to_owned()))
 }
 
 /// Allocates the space and makes the file and its name durable. The extents start out *unwritten*,
@@ -284,13 +271,10 @@ fn create(path: &Path, file: &File, size: u64) -> Result<(), OpenError> {
         })?;
     }
     file.sync_all().map_err(|source| failed(path, "fsync", source))?;
-    let parent = match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    };
-    let folder: OwnedFd =
-        File::open(parent).map_err(|source| failed(parent, "open", source))?.into();
-    nix::unistd::fsync(&folder).map_err(|errno| failed(parent, "fsync", errno.into()))
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let parent = parent.unwrap_or(Path::new("."));
+    let folder = File::open(parent).map_err(|source| failed(parent, "open", source))?;
+    folder.sync_all().map_err(|source| failed(parent, "fsync", source))
 }
 
 /// Checks that direct I/O works at block alignment, if the kernel reports that (since 6.1). Some

@@ -11,18 +11,33 @@ use bytes::Bytes;
 use io_uring::{opcode, squeue, types};
 
 use super::open::Handle;
-use crate::limits::RING_PUT_OFF_MAX;
+
+/// How many times in a row a disk operation may return EINTR or EAGAIN without progress before it
+/// fails with that error.
+const RING_PUT_OFF_MAX: u32 = 1000;
+
+/// Whether the result of a completion asks for a retry.
+pub(super) fn is_put_off(result: i32) -> bool {
+    matches!(-result, libc::EINTR | libc::EAGAIN)
+}
+
+/// Whether to submit again after `result`. `retries` counts how often that has happened in a row.
+pub(super) fn should_retry(result: i32, retries: &mut u32) -> bool {
+    let should_retry = is_put_off(result) && *retries < RING_PUT_OFF_MAX;
+    *retries = if should_retry { *retries + 1 } else { 0 };
+    should_retry
+}
 
 /// Maximum number of iovecs per system call (UIO_MAXIOV).
 const VECTORS_MAX: usize = 1024;
 
 /// A disk operation. Owns the memory that the kernel reads or writes until it completes.
 pub(super) struct Operation {
-    file: Arc<Handle>,
+    pub(super) file: Arc<Handle>,
     offset: u64,
     /// Bytes transferred so far.
     done: u64,
-    put_off: u32,
+    retries: u32,
     work: Work,
 }
 
@@ -48,26 +63,13 @@ pub(super) enum Step {
 }
 
 impl Operation {
-    pub(super) fn read(file: Arc<Handle>, offset: u64, buffer: AlignedBuf) -> Self {
-        Self { file, offset, done: 0, put_off: 0, work: Work::Read(buffer) }
-    }
-
-    pub(super) fn write(file: Arc<Handle>, offset: u64, parts: Vec<Bytes>) -> Self {
-        let work = Work::Write { parts, vectors: Vec::new() };
-        Self { file, offset, done: 0, put_off: 0, work }
-    }
-
-    pub(super) fn punch(file: Arc<Handle>, offset: u64, length: u64) -> Self {
-        Self { file, offset, done: 0, put_off: 0, work: Work::Punch(length) }
-    }
-
-    pub(super) fn file(&self) -> &Arc<Handle> {
-        &self.file
+    pub(super) fn new(file: Arc<Handle>, offset: u64, work: Work) -> Self {
+        Self { file, offset, done: 0, retries: 0, work }
     }
 
     /// Whether a flush of its file must follow.
     pub(super) fn is_flushed_write(&self) -> bool {
-        matches!(self.work, Work::Write { .. }) && self.file.flushes()
+        matches!(self.work, Work::Write { .. }) && self.file.flushes
     }
 
     /// Whether a single submission entry covers the whole operation.
@@ -93,7 +95,7 @@ impl Operation {
     pub(super) fn entry(&mut self) -> squeue::Entry {
         let fd = types::Fd(self.file.as_raw_fd());
         let offset = self.offset + self.done;
-        let flags = if self.file.flushes() { 0 } else { libc::RWF_DSYNC };
+        let flags = if self.file.flushes { 0 } else { libc::RWF_DSYNC };
         match &mut self.work {
             Work::Read(buffer) => {
                 let rest = &mut buffer[self.done as usize..];
@@ -122,16 +124,12 @@ impl Operation {
 
     /// Records the result of a completion and returns the next step.
     pub(super) fn advance(&mut self, result: i32) -> Step {
-        if result < 0 {
-            let error = io::Error::from_raw_os_error(-result);
-            let put_off = matches!(-result, libc::EINTR | libc::EAGAIN);
-            if put_off && self.put_off < RING_PUT_OFF_MAX {
-                self.put_off += 1;
-                return Step::Again;
-            }
-            return Step::Done(Err(error));
+        if should_retry(result, &mut self.retries) {
+            return Step::Again;
         }
-        self.put_off = 0;
+        if result < 0 {
+            return Step::Done(Err(io::Error::from_raw_os_error(-result)));
+        }
         self.done += u64::from(result.unsigned_abs());
         let (length, at_end) = match &self.work {
             Work::Read(buffer) => (buffer.len() as u64, io::ErrorKind::UnexpectedEof),

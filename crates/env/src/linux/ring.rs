@@ -17,12 +17,13 @@ use std::time::Duration;
 
 use io_uring::types::{SubmitArgs, Timespec};
 use io_uring::{IoUring, squeue};
+use slab::Slab;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::flush::{self, Flushed, Flushes};
-use super::operation::{Operation, Step};
+use super::operation::{Operation, Step, is_put_off};
 
 /// How long a stopping shard waits for the disk before it leaks the memory of operations still in
 /// flight. A hung disk must not keep the process from exiting.
@@ -42,8 +43,7 @@ pub(super) struct Ring {
 struct State {
     uring: IoUring,
     /// Indexed by slot, which is the `user_data` of the submission.
-    in_flight: Vec<Option<InFlight>>,
-    free: Vec<usize>,
+    in_flight: Slab<InFlight>,
     flushes: Flushes,
     /// Whether the kernel reports a chain of write and flush as one completion (5.17).
     chains: bool,
@@ -81,8 +81,7 @@ impl Ring {
             fd: uring.as_raw_fd(),
             state: RefCell::new(State {
                 uring,
-                in_flight: Vec::new(),
-                free: Vec::new(),
+                in_flight: Slab::new(),
                 flushes: Flushes::default(),
                 chains,
                 behind_chained_write: None,
@@ -92,9 +91,8 @@ impl Ring {
             // One entry is left for the flush that is chained to a write.
             permits: Arc::new(Semaphore::new(RING_OPERATIONS_MAX as usize - 1)),
         });
-        // SAFETY: `Polled` holds the ring, and the ring keeps its fd open.
-        let polled =
-            unsafe { AsyncFd::register_with_interest(Polled(ring.clone()), Interest::READABLE) }?;
+        // SAFETY: the `AsyncFd` holds the ring, and the ring keeps its fd open.
+        let polled = unsafe { AsyncFd::register_with_interest(ring.clone(), Interest::READABLE) }?;
         tokio::task::spawn_local(async move { poll_fn(|cx| drive(&polled, cx)).await });
         Ok(ring)
     }
@@ -149,13 +147,9 @@ fn named(error: io::Error) -> io::Error {
 
 impl State {
     fn begin(&mut self, started: InFlight) {
-        let slot = self.free.pop().unwrap_or_else(|| {
-            self.in_flight.push(None);
-            self.in_flight.len() - 1
-        });
         let flushed = started.operation.is_flushed_write();
         let whole = started.operation.is_one_entry();
-        self.in_flight[slot] = Some(started);
+        let slot = self.in_flight.insert(started);
         self.flushed_writes += usize::from(flushed);
         // A lone write has no others to share a flush with, so submit write and flush together.
         if flushed && whole && self.chains && self.flushed_writes == 1 {
@@ -168,10 +162,10 @@ impl State {
     /// Queues a write linked to its flush. One completion arrives: the flush's, or the write's if
     /// the write fails.
     fn push_chain(&mut self, slot: usize) {
-        let started = self.in_flight[slot].as_mut().expect("the slot is in use");
+        let started = &mut self.in_flight[slot];
         let flags = squeue::Flags::IO_LINK | squeue::Flags::SKIP_SUCCESS;
         let write = started.operation.entry().user_data(slot as u64).flags(flags);
-        let flush = flush::entry(started.operation.file()).user_data(CHAINED | slot as u64);
+        let flush = flush::entry(&started.operation.file).user_data(CHAINED | slot as u64);
         // SAFETY: as in `push`; the flush has no memory, and the operation keeps its file.
         unsafe {
             self.queue(&write);
@@ -181,8 +175,7 @@ impl State {
     }
 
     fn push(&mut self, slot: usize) {
-        let started = self.in_flight[slot].as_mut().expect("the slot is in use");
-        let entry = started.operation.entry().user_data(slot as u64);
+        let entry = self.in_flight[slot].operation.entry().user_data(slot as u64);
         // SAFETY: memory and file of the entry belong to the operation, which stays in its slot
         // until the kernel's completion; its buffers don't move when the slot does.
         unsafe { self.queue(&entry) }
@@ -220,8 +213,10 @@ impl State {
     fn turn(&mut self, ended: &mut Vec<Ended>) -> bool {
         loop {
             let submission = self.uring.submission();
-            if !submission.is_empty() || submission.taskrun() || submission.cq_overflow() {
-                drop(submission);
+            let must_enter =
+                !submission.is_empty() || submission.taskrun() || submission.cq_overflow();
+            drop(submission);
+            if must_enter {
                 match self.uring.submit() {
                     Ok(_) => self.check_chain(),
                     Err(error) => match error.raw_os_error() {
@@ -233,8 +228,6 @@ impl State {
                         _ => panic!("io_uring_enter failed: {error}"),
                     },
                 }
-            } else {
-                drop(submission);
             }
             self.reap(ended);
             // Loop to submit follow-ups (the rest of a short write) and leftover entries at once.
@@ -253,12 +246,12 @@ impl State {
                 continue;
             }
             let slot = (data & !CHAINED) as usize;
-            let started = self.in_flight[slot].as_mut().expect("completed once");
+            let started = &mut self.in_flight[slot];
             if data & CHAINED != 0 {
                 match result {
                     0 => self.end(slot, Ok(()), ended),
-                    _ if flush::is_put_off(result) => {
-                        self.flushes.add(started.operation.file(), slot);
+                    _ if is_put_off(result) => {
+                        self.flushes.add(&started.operation.file, slot);
                     }
                     _ => self.end(slot, flush::result(Some(-result)), ended),
                 }
@@ -266,7 +259,7 @@ impl State {
             }
             match started.operation.advance(result) {
                 Step::Again => self.push(slot),
-                Step::Flush => self.flushes.add(started.operation.file(), slot),
+                Step::Flush => self.flushes.add(&started.operation.file, slot),
                 Step::Done(result) => self.end(slot, result, ended),
             }
         }
@@ -287,29 +280,24 @@ impl State {
     }
 
     fn end(&mut self, slot: usize, result: io::Result<()>, ended: &mut Vec<Ended>) {
-        let InFlight { operation, caller, _permit } =
-            self.in_flight[slot].take().expect("ends once");
-        self.free.push(slot);
+        let InFlight { operation, caller, _permit } = self.in_flight.remove(slot);
         self.flushed_writes -= usize::from(operation.is_flushed_write());
         ended.push((caller, (result, operation)));
     }
 }
 
-/// The ring as epoll sees it.
-struct Polled(Rc<Ring>);
-
-impl AsRawFd for Polled {
+impl AsRawFd for Ring {
     fn as_raw_fd(&self) -> RawFd {
-        self.0.fd
+        self.fd
     }
 }
 
 /// One poll of the driver task, which submits entries and reaps completions.
-fn drive(polled: &AsyncFd<Polled>, cx: &mut Context<'_>) -> Poll<()> {
+fn drive(polled: &AsyncFd<Rc<Ring>>, cx: &mut Context<'_>) -> Poll<()> {
     let mut ended = Vec::new();
     loop {
         let put_off = {
-            let mut state = polled.get_ref().0.state.borrow_mut();
+            let mut state = polled.get_ref().state.borrow_mut();
             state.driver = Some(cx.waker().clone());
             state.turn(&mut ended)
         };
@@ -335,7 +323,7 @@ impl Drop for Ring {
         let state = self.state.get_mut();
         let mut ended = Vec::new();
         let timeout = Timespec::new().sec(DRAIN.as_secs());
-        while state.in_flight.iter().any(Option::is_some) {
+        while !state.in_flight.is_empty() {
             let waited =
                 state.uring.submitter().submit_with_args(1, &SubmitArgs::new().timespec(&timeout));
             state.reap(&mut ended);

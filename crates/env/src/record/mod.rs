@@ -14,7 +14,6 @@ mod format;
 mod replay;
 
 use std::cell::RefCell;
-use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;

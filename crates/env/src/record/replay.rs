@@ -1,6 +1,6 @@
 //! Turns a prefix of a recording into a file that a power loss at that point could have left.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::OpenOptions;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -9,17 +9,10 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::{Event, Log};
+use crate::raft_runtime::splitmix;
 
 /// The unit that a disk writes atomically, in bytes.
 const SECTOR: usize = 512;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
-    /// Returned `Ok`: the whole write is on disk.
-    Durable,
-    /// Failed, or had not returned yet.
-    Open,
-}
 
 impl Log {
     /// Writes to `image` what file number `file` may hold after a power loss right after the first
@@ -51,16 +44,21 @@ impl Log {
         };
         let target = OpenOptions::new().write(true).create(new).truncate(new).open(image)?;
         target.set_len(size)?;
-        let fates = self.fates(prefix);
-        let writes = self.writes_of(file, prefix);
+        let durable = BTreeSet::from_iter(prefix.iter().filter_map(|event| match event {
+            Event::Finished { write, durable: true } => Some(write),
+            _ => None,
+        }));
+        // Offset and data of each write to this file, by write number.
+        let mut writes = BTreeMap::new();
         let mut dice = torn.map(Dice);
         // Torn writes that land after all writes that finished while they were in flight.
         let mut late = Vec::new();
         for event in prefix {
             match event {
                 Event::Started { write, file: number, offset, parts } if *number == file => {
+                    writes.insert(write, (*offset, parts));
                     if let Some(dice) = dice.as_mut()
-                        && fates[*write] == Fate::Open
+                        && !durable.contains(write)
                     {
                         let sectors = survivors(*offset, parts, dice);
                         if dice.choose() {
@@ -93,31 +91,6 @@ impl Log {
         target.set_len(size)?;
         target.sync_all()
     }
-
-    fn fates(&self, prefix: &[Event]) -> Vec<Fate> {
-        let mut fates = vec![Fate::Open; self.writes];
-        for event in prefix {
-            if let Event::Finished { write, durable: true } = event {
-                fates[*write] = Fate::Durable;
-            }
-        }
-        fates
-    }
-
-    /// Offset and data of each write to one file, by write number.
-    fn writes_of<'a>(
-        &self,
-        file: usize,
-        prefix: &'a [Event],
-    ) -> BTreeMap<usize, (u64, &'a [Bytes])> {
-        let of_file = |event: &'a Event| match event {
-            Event::Started { write, file: of, offset, parts } if *of == file => {
-                Some((*write, (*offset, &parts[..])))
-            }
-            _ => None,
-        };
-        prefix.iter().filter_map(of_file).collect()
-    }
 }
 
 /// The sectors of a write that reached the disk.
@@ -136,16 +109,14 @@ fn put(target: &std::fs::File, pieces: &[(u64, Bytes)]) -> io::Result<()> {
     pieces.iter().try_for_each(|(offset, bytes)| target.write_all_at(bytes, *offset))
 }
 
-/// Numbers from a seed (SplitMix64).
+/// Numbers from a seed.
 struct Dice(u64);
 
 impl Dice {
     fn roll(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        let (next, output) = splitmix(self.0);
+        self.0 = next;
+        output
     }
 
     fn choose(&mut self) -> bool {
