@@ -72,11 +72,10 @@ impl ExportName {
     pub fn parse(bytes: &[u8]) -> Result<Self, ExportNameError> {
         let text = std::str::from_utf8(bytes).map_err(|_| ExportNameError::NotUtf8)?;
         let (volume, words) = match text.split_once('@') {
-            None => (text, ""),
-            Some((_, "")) => return Err(ExportNameError::UnknownSuffix),
-            Some(parts) => parts,
+            None => (text, None),
+            Some((volume, words)) => (volume, Some(words)),
         };
-        let words = parse_words(words).ok_or(ExportNameError::UnknownSuffix)?;
+        let name = parse_words(volume, words).ok_or(ExportNameError::UnknownSuffix)?;
         if volume.len() > NAME_BYTES_MAX {
             return Err(ExportNameError::TooLong { length: volume.len() });
         }
@@ -84,43 +83,27 @@ impl ExportName {
         if !volume.chars().all(known) {
             return Err(ExportNameError::BadCharacter);
         }
-        let volume = (!volume.is_empty()).then(|| volume.to_owned());
-        let Words { access, lease, snapshot, conn, holds } = words;
-        if let Some(snapshot) = snapshot {
+        if let Some(snapshot) = &name.snapshot {
             if !(1..=NAME_BYTES_MAX).contains(&snapshot.len()) || !snapshot.chars().all(known) {
                 return Err(ExportNameError::BadSnapshot);
             }
-            if access != Access::ReadOnly {
+            if name.access != Access::ReadOnly {
                 return Err(ExportNameError::SnapshotForWriting);
             }
         }
-        Ok(Self { volume, access, lease, snapshot: snapshot.map(str::to_owned), conn, holds })
+        Ok(name)
     }
 }
 
-/// The options after the `@`.
-struct Words<'a> {
-    access: Access,
-    lease: Option<Epoch>,
-    snapshot: Option<&'a str>,
-    conn: Option<SessionConnection>,
-    holds: bool,
-}
-
-/// Each option may appear once, in the order that `ExportName` lists. Only a writer may name a
-/// session.
-fn parse_words(words: &str) -> Option<Words<'_>> {
-    if words.is_empty() {
-        let access = Access::ReadWrite;
-        return Some(Words { access, lease: None, snapshot: None, conn: None, holds: false });
-    }
-    let mut words = words.split(',').peekable();
-    let mut access = Access::ReadWrite;
-    if words.next_if_eq(&"ro").is_some() {
-        access = Access::ReadOnly;
-    }
+/// `words` are the options after the `@`. Each may appear once, in the order that `ExportName`
+/// lists. Only a writer may name a session.
+fn parse_words(volume: &str, words: Option<&str>) -> Option<ExportName> {
+    let volume = (!volume.is_empty()).then(|| volume.to_owned());
+    let mut words = words.into_iter().flat_map(|words| words.split(',')).peekable();
+    let is_read_only = words.next_if_eq(&"ro").is_some();
+    let access = if is_read_only { Access::ReadOnly } else { Access::ReadWrite };
     let mut value = |name: &str| words.next_if(|word| word.starts_with(name))?.strip_prefix(name);
-    let (lease, snapshot) = (value("lease="), value("snapshot="));
+    let (lease, snapshot) = (value("lease="), value("snapshot=").map(str::to_owned));
     let (session, conn) = (value("session="), value("lane="));
     let lease = match lease {
         Some(digits) => Some(Epoch::new(parse_number(digits)?)?),
@@ -135,7 +118,7 @@ fn parse_words(words: &str) -> Option<Words<'_>> {
         _ => return None,
     };
     let holds = words.next_if_eq(&"hold").is_some();
-    words.next().is_none().then_some(Words { access, lease, snapshot, conn, holds })
+    words.next().is_none().then_some(ExportName { volume, access, lease, snapshot, conn, holds })
 }
 
 /// Accepts only canonical decimal numbers, so that each export name has a single spelling.
@@ -298,14 +281,8 @@ mod tests {
     use super::*;
 
     fn name(volume: Option<&str>, access: Access) -> Result<ExportName, ExportNameError> {
-        Ok(ExportName {
-            volume: volume.map(str::to_owned),
-            access,
-            lease: None,
-            snapshot: None,
-            conn: None,
-            holds: false,
-        })
+        let volume = volume.map(str::to_owned);
+        Ok(ExportName { volume, access, lease: None, snapshot: None, conn: None, holds: false })
     }
 
     fn leased(name: &[u8]) -> (Access, Option<u64>) {

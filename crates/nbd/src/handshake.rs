@@ -8,7 +8,7 @@ use std::assert_matches;
 use ballast_block::BLOCK_SIZE;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_session::{Input, ReplyQueue};
-use bytes::{BufMut, BytesMut};
+use bytes::{Buf, BufMut};
 
 use crate::error::SessionError;
 use crate::export::{
@@ -18,8 +18,8 @@ use crate::io_command::Negotiated;
 use crate::limits::{NBD_OPTION_BYTES_MAX, NBD_OPTION_SKIP_BYTES_MAX, NBD_OPTIONS_MAX};
 use crate::reply::clipped;
 use crate::wire::{
-    self, ALLOCATION_CONTEXT, ALLOCATION_CONTEXT_ID, Fields, OptionHeader, handshake_flag, info,
-    option, option_reply, transmission_flag,
+    self, ALLOCATION_CONTEXT, ALLOCATION_CONTEXT_ID, OptionHeader, handshake_flag, info, option,
+    option_reply, take_string, transmission_flag,
 };
 
 /// Minimum block size advertised, in bytes: the unit that kernels address. Any offset and length is
@@ -40,6 +40,8 @@ pub(crate) struct Handshake {
     allocation_for: Option<Vec<u8>>,
     options: usize,
     tls: Tls,
+    /// The node is shutting down, so further options are refused.
+    pub(crate) shutting_down: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,13 +73,17 @@ struct Opening {
     option: u32,
     /// The export name as the client sent it.
     name: Vec<u8>,
-    wants_name: bool,
-    wants_description: bool,
+    /// The information types that the client asked for.
+    infos: Vec<u16>,
 }
 
-/// What the caller must do before the handshake can continue.
+/// What one step of the handshake has come to.
 #[derive(Debug)]
-pub(crate) enum Question {
+pub(crate) enum Step {
+    /// More bytes or an answer is needed.
+    Starved,
+    /// A message was processed.
+    Taken,
     List,
     Open(OpenExport),
     /// The acknowledgement is queued. Send it, and begin TLS.
@@ -85,6 +91,9 @@ pub(crate) enum Question {
     /// The client aborted, and the acknowledgement is queued. Close the connection.
     Abort,
 }
+
+/// The error reply to an option, and its message.
+type Rejection = (u32, String);
 
 impl Handshake {
     pub(crate) fn new(out: &mut ReplyQueue) -> Self {
@@ -96,6 +105,7 @@ impl Handshake {
             allocation_for: None,
             options: 0,
             tls: Tls::Unavailable,
+            shutting_down: false,
         }
     }
 
@@ -118,7 +128,6 @@ impl Handshake {
         &mut self,
         input: &mut Input,
         out: &mut ReplyQueue,
-        shutting_down: bool,
     ) -> Result<Step, SessionError> {
         match self.state {
             State::ClientFlags => {
@@ -133,15 +142,18 @@ impl Handshake {
                 };
                 self.header(&bytes)?;
             }
-            State::Data(header) => {
-                let Some(data) = input.take_slice(header.length as usize) else {
+            State::Data(OptionHeader { option, length }) => {
+                let Some(data) = input.take_slice(length as usize) else {
                     return Ok(Step::Starved);
                 };
                 self.state = State::Header;
-                if shutting_down && header.option != option::ABORT {
-                    return self.refuse_for_shutdown(header.option, out);
+                if option == option::EXPORT_NAME {
+                    return self.export_name(data);
                 }
-                return self.option(header.option, data, out);
+                match self.option(option, data, out) {
+                    Ok(step) => return Ok(step),
+                    Err((reply, message)) => refuse(out, option, reply, &message),
+                }
             }
             State::Skip { option, ref mut left } => {
                 *left -= input.skip(*left);
@@ -185,131 +197,104 @@ impl Handshake {
         Ok(())
     }
 
+    /// The one option that can't be refused, except by closing the connection.
+    fn export_name(&mut self, data: &[u8]) -> Result<Step, SessionError> {
+        if self.shutting_down {
+            return Err(SessionError::ExportRefused(OpenExportError::ShuttingDown));
+        }
+        let name = ExportName::parse(data).map_err(SessionError::ExportNameInvalid)?;
+        Ok(self.open(option::EXPORT_NAME, name, data, Vec::new()))
+    }
+
     fn option(
         &mut self,
         option: u32,
         data: &[u8],
         out: &mut ReplyQueue,
-    ) -> Result<Step, SessionError> {
-        match option {
-            option::EXPORT_NAME => {
-                let name = ExportName::parse(data).map_err(SessionError::ExportNameInvalid)?;
-                return Ok(self.open(option, name, data, &[]));
+    ) -> Result<Step, Rejection> {
+        let unsupported = |message: &str| Err((option_reply::ERR_UNSUP, message.to_owned()));
+        let step = match option {
+            option::ABORT => Step::Abort,
+            _ if self.shutting_down => {
+                let error = OpenExportError::ShuttingDown;
+                return Err((reply_of(&error), error.to_string()));
             }
-            option::ABORT => {
-                acknowledge(out, option);
-                return Ok(Step::Ask(Question::Abort));
+            option::STARTTLS if self.tls == Tls::Unavailable => {
+                return unsupported("this node has no certificate: give its file a table [tls]");
             }
-            option::LIST if data.is_empty() => {
-                self.state = State::Listing;
-                return Ok(Step::Ask(Question::List));
+            option::STARTTLS if self.tls == Tls::Begun => {
+                return Err(invalid("TLS has begun already"));
             }
-            option::STRUCTURED_REPLY if data.is_empty() => {
-                self.structured = true;
-                acknowledge(out, option);
+            option::STARTTLS | option::LIST | option::STRUCTURED_REPLY if !data.is_empty() => {
+                return Err(invalid("option takes no data"));
             }
-            option::LIST | option::STRUCTURED_REPLY => {
-                refuse(out, option, option_reply::ERR_INVALID, "option takes no data");
-            }
-            option::INFO | option::GO => return Ok(self.info_or_go(option, data, out)),
-            option::LIST_META_CONTEXT | option::SET_META_CONTEXT => {
-                self.meta_context(option, data, out);
-            }
-            option::STARTTLS => return Ok(self.start_tls(data, out)),
-            option::EXTENDED_HEADERS => {
-                let message = "extended headers are not supported; use structured replies";
-                refuse(out, option, option_reply::ERR_UNSUP, message);
-            }
-            _ => refuse(out, option, option_reply::ERR_UNSUP, "option is not known"),
-        }
-        Ok(Step::Taken)
-    }
-
-    fn start_tls(&mut self, data: &[u8], out: &mut ReplyQueue) -> Step {
-        let (reply, message) = match self.tls {
-            Tls::Unavailable => (
-                option_reply::ERR_UNSUP,
-                "this node has no certificate: give its file a table [tls]",
-            ),
-            Tls::Begun => (option_reply::ERR_INVALID, "TLS has begun already"),
-            Tls::Offered if !data.is_empty() => (option_reply::ERR_INVALID, "option takes no data"),
-            Tls::Offered => {
+            option::STARTTLS => {
                 // Anybody on the way may have negotiated these.
                 (self.tls, self.structured, self.allocation_for) = (Tls::Begun, false, None);
-                acknowledge(out, option::STARTTLS);
-                return Step::Ask(Question::StartTls);
+                Step::StartTls
             }
-        };
-        refuse(out, option::STARTTLS, reply, message);
-        Step::Taken
-    }
-
-    fn info_or_go(&mut self, option: u32, data: &[u8], out: &mut ReplyQueue) -> Step {
-        let Some((name, infos)) = decode_info(data) else {
-            let message = "option data is not a name and a list of information types";
-            refuse(out, option, option_reply::ERR_INVALID, message);
-            return Step::Taken;
-        };
-        match ExportName::parse(name) {
-            Ok(parsed) => self.open(option, parsed, name, &infos),
-            Err(error) => {
-                refuse(out, option, option_reply::ERR_INVALID, &error.to_string());
+            option::LIST => {
+                self.state = State::Listing;
+                return Ok(Step::List);
+            }
+            option::STRUCTURED_REPLY => {
+                self.structured = true;
                 Step::Taken
             }
-        }
+            option::INFO | option::GO => {
+                let (raw, infos) = decode_info(data).ok_or_else(|| {
+                    invalid("option data is not a name and a list of information types")
+                })?;
+                return Ok(self.open(option, ExportName::parse(raw).map_err(invalid)?, raw, infos));
+            }
+            option::LIST_META_CONTEXT | option::SET_META_CONTEXT => {
+                self.meta_context(option, data, out)?;
+                Step::Taken
+            }
+            option::EXTENDED_HEADERS => {
+                return unsupported("extended headers are not supported; use structured replies");
+            }
+            _ => return unsupported("option is not known"),
+        };
+        acknowledge(out, option);
+        Ok(step)
     }
 
-    fn open(&mut self, option: u32, name: ExportName, raw: &[u8], infos: &[u16]) -> Step {
-        self.state = State::Opening(Opening {
-            option,
-            name: raw.to_vec(),
-            wants_name: infos.contains(&info::NAME),
-            wants_description: infos.contains(&info::DESCRIPTION),
-        });
+    fn open(&mut self, option: u32, name: ExportName, raw: &[u8], infos: Vec<u16>) -> Step {
+        self.state = State::Opening(Opening { option, name: raw.to_vec(), infos });
         let purpose = if option == option::INFO { Purpose::Describe } else { Purpose::Attach };
-        Step::Ask(Question::Open(OpenExport { name, purpose }))
+        Step::Open(OpenExport { name, purpose })
     }
 
     /// All exports have the same single context, so the export name is stored but not looked up.
-    fn meta_context(&mut self, option: u32, data: &[u8], out: &mut ReplyQueue) {
+    fn meta_context(
+        &mut self,
+        option: u32,
+        data: &[u8],
+        out: &mut ReplyQueue,
+    ) -> Result<(), Rejection> {
         let set = option == option::SET_META_CONTEXT;
         if set {
             self.allocation_for = None;
         }
-        let queries = match MetaQueries::decode(data) {
-            _ if !self.structured => Err((
-                option_reply::ERR_INVALID,
-                "metadata contexts need structured replies; negotiate them first",
-            )),
-            decoded => decoded,
-        };
-        match queries {
-            Err((reply, message)) => return refuse(out, option, reply, message),
-            Ok(queries) if queries.select_allocation(set) => {
-                put_context(out, option, if set { ALLOCATION_CONTEXT_ID } else { 0 });
-                if set {
-                    self.allocation_for = Some(queries.name.to_vec());
-                }
+        if !self.structured {
+            return Err(invalid("metadata contexts need structured replies; negotiate them first"));
+        }
+        let (name, queries) = decode_queries(data)?;
+        // An empty query list and the wildcard `base:` match only when listing contexts.
+        let lists_all = !set && (queries.is_empty() || queries.contains(&"base:"));
+        if lists_all || queries.contains(&ALLOCATION_CONTEXT) {
+            let id = if set { ALLOCATION_CONTEXT_ID } else { 0 };
+            let context = [&id.to_be_bytes(), ALLOCATION_CONTEXT.as_bytes()];
+            answer(out, option, option_reply::META_CONTEXT, &context);
+            if set {
+                self.allocation_for = Some(name.to_vec());
             }
-            Ok(_) => {}
         }
-        acknowledge(out, option);
+        Ok(())
     }
 
-    fn refuse_for_shutdown(
-        &mut self,
-        option: u32,
-        out: &mut ReplyQueue,
-    ) -> Result<Step, SessionError> {
-        if option == option::EXPORT_NAME {
-            return Err(SessionError::ExportRefused(OpenExportError::ShuttingDown));
-        }
-        let message = OpenExportError::ShuttingDown.to_string();
-        refuse(out, option, option_reply::ERR_SHUTDOWN, &message);
-        Ok(Step::Taken)
-    }
-
-    /// The caller's answer to [`Question::List`].
+    /// The caller's answer to [`Step::List`].
     pub(crate) fn listed(
         &mut self,
         exports: Result<Vec<String>, ListExportsError>,
@@ -320,11 +305,9 @@ impl Handshake {
         match exports {
             Ok(names) => {
                 for name in names {
-                    out.put(|out| {
-                        let length = 4 + name.len();
-                        wire::put_option_reply(out, option::LIST, option_reply::SERVER, length);
-                        put_string(out, &name);
-                    });
+                    let length = u32::try_from(name.len()).expect("volume names are short");
+                    let string = [&length.to_be_bytes(), name.as_bytes()];
+                    answer(out, option::LIST, option_reply::SERVER, &string);
                 }
                 acknowledge(out, option::LIST);
             }
@@ -338,7 +321,7 @@ impl Handshake {
         }
     }
 
-    /// Takes the caller's answer to [`Question::Open`]. Returns the negotiated settings if this
+    /// Takes the caller's answer to [`Step::Open`]. Returns the negotiated settings if this
     /// ends the handshake.
     pub(crate) fn opened(
         &mut self,
@@ -378,16 +361,6 @@ impl Handshake {
             allocation,
         }))
     }
-}
-
-#[derive(Debug)]
-pub(crate) enum Step {
-    /// More bytes or an answer is needed.
-    Starved,
-    /// A message was processed.
-    Taken,
-    /// The caller must answer.
-    Ask(Question),
 }
 
 fn transmission_flags(export: &ExportInfo, structured: bool) -> u16 {
@@ -433,102 +406,63 @@ fn reply_of(error: &OpenExportError) -> u32 {
 
 /// Always sends export and block sizes, for clients that understand them but don't request them.
 fn put_info(out: &mut ReplyQueue, opening: &Opening, export: &ExportInfo, flags: u16) {
-    let head = |out: &mut BytesMut, kind: u16, length: usize| {
-        wire::put_option_reply(out, opening.option, option_reply::INFO, 2 + length);
-        out.put_u16(kind);
+    let mut put = |kind: u16, data: &[u8]| {
+        answer(out, opening.option, option_reply::INFO, &[&kind.to_be_bytes(), data]);
     };
-    out.put(|out| {
-        head(out, info::EXPORT, 10);
-        out.put_u64(export.size);
-        out.put_u16(flags);
-        head(out, info::BLOCK_SIZE, 12);
-        out.put_u32(BLOCK_BYTES_MIN);
-        out.put_u32(BLOCK_SIZE as u32);
-        out.put_u32(TRANSFER_BYTES_MAX as u32);
-        if opening.wants_name {
-            head(out, info::NAME, export.name.len());
-            out.put_slice(export.name.as_bytes());
-        }
-        if opening.wants_description {
-            let description = clipped(&export.description);
-            head(out, info::DESCRIPTION, description.len());
-            out.put_slice(description.as_bytes());
-        }
-    });
+    put(info::EXPORT, &[&export.size.to_be_bytes()[..], &flags.to_be_bytes()].concat());
+    let sizes = [BLOCK_BYTES_MIN, BLOCK_SIZE as u32, TRANSFER_BYTES_MAX as u32];
+    put(info::BLOCK_SIZE, sizes.map(u32::to_be_bytes).as_flattened());
+    if opening.infos.contains(&info::NAME) {
+        put(info::NAME, export.name.as_bytes());
+    }
+    if opening.infos.contains(&info::DESCRIPTION) {
+        put(info::DESCRIPTION, clipped(&export.description).as_bytes());
+    }
 }
 
-fn put_context(out: &mut ReplyQueue, option: u32, id: u32) {
+/// Queues a reply to `option` whose data consists of `parts`.
+fn answer(out: &mut ReplyQueue, option: u32, reply: u32, parts: &[&[u8]]) {
     out.put(|out| {
-        let length = 4 + ALLOCATION_CONTEXT.len();
-        wire::put_option_reply(out, option, option_reply::META_CONTEXT, length);
-        out.put_u32(id);
-        out.put_slice(ALLOCATION_CONTEXT.as_bytes());
+        wire::put_option_reply(out, option, reply, parts.iter().map(|part| part.len()).sum());
+        parts.iter().for_each(|part| out.put_slice(part));
     });
-}
-
-fn put_string(out: &mut impl BufMut, text: &str) {
-    out.put_u32(u32::try_from(text.len()).expect("volume names are short"));
-    out.put_slice(text.as_bytes());
 }
 
 fn acknowledge(out: &mut ReplyQueue, option: u32) {
-    out.put(|out| wire::put_option_reply(out, option, option_reply::ACK, 0));
+    answer(out, option, option_reply::ACK, &[]);
 }
 
 fn refuse(out: &mut ReplyQueue, option: u32, reply: u32, message: &str) {
-    let message = clipped(message);
-    out.put(|out| {
-        wire::put_option_reply(out, option, reply, message.len());
-        out.put_slice(message.as_bytes());
-    });
+    answer(out, option, reply, &[clipped(message).as_bytes()]);
+}
+
+fn invalid(message: impl ToString) -> Rejection {
+    (option_reply::ERR_INVALID, message.to_string())
 }
 
 /// Decodes the export name and requested information types of `NBD_OPT_INFO` or `NBD_OPT_GO`.
-fn decode_info(data: &[u8]) -> Option<(&[u8], Vec<u16>)> {
-    let mut fields = Fields(data);
-    let name = fields.string()?;
-    let count = fields.u16()?;
-    let infos = (0..count).map(|_| fields.u16()).collect::<Option<Vec<u16>>>()?;
-    fields.is_empty().then_some((name, infos))
+fn decode_info(mut data: &[u8]) -> Option<(&[u8], Vec<u16>)> {
+    let name = take_string(&mut data)?;
+    let count = data.try_get_u16().ok()?;
+    let infos = (0..count).map(|_| data.try_get_u16().ok()).collect::<Option<Vec<u16>>>()?;
+    data.is_empty().then_some((name, infos))
 }
 
-/// Data of the two options about metadata contexts.
-struct MetaQueries<'a> {
-    name: &'a [u8],
-    queries: Vec<&'a str>,
-}
-
-impl<'a> MetaQueries<'a> {
-    fn decode(data: &'a [u8]) -> Result<Self, (u32, &'static str)> {
-        const SHAPE: (u32, &str) =
-            (option_reply::ERR_INVALID, "option data is not a name and a list of queries");
-        const QUERY: (u32, &str) = (
-            option_reply::ERR_INVALID,
-            "metadata query is not \"namespace:\" or \"namespace:leaf\"",
-        );
-        let mut fields = Fields(data);
-        let name = fields.string().ok_or(SHAPE)?;
-        let count = fields.u32().ok_or(SHAPE)? as usize;
-        if count > NBD_META_QUERIES_MAX {
-            return Err((
-                option_reply::ERR_TOO_BIG,
-                "too many metadata queries; send one at a time",
-            ));
-        }
-        let mut queries = Vec::new();
-        for _ in 0..count {
-            let bytes = fields.string().ok_or(SHAPE)?;
-            let query = std::str::from_utf8(bytes).map_err(|_| QUERY)?;
-            queries.push(query.contains(':').then_some(query).ok_or(QUERY)?);
-        }
-        if fields.is_empty() { Ok(Self { name, queries }) } else { Err(SHAPE) }
+/// Decodes the export name and the queries of the two options about metadata contexts.
+fn decode_queries(mut data: &[u8]) -> Result<(&[u8], Vec<&str>), Rejection> {
+    let malformed = || invalid("option data is not a name and a list of queries");
+    let name = take_string(&mut data).ok_or_else(malformed)?;
+    let count = data.try_get_u32().map_err(|_| malformed())? as usize;
+    if count > NBD_META_QUERIES_MAX {
+        let message = "too many metadata queries; send one at a time";
+        return Err((option_reply::ERR_TOO_BIG, message.to_owned()));
     }
-
-    /// Whether the queries match `base:allocation`. An empty query list and the wildcard `base:`
-    /// match only when listing contexts, not when setting them.
-    fn select_allocation(&self, set: bool) -> bool {
-        let listed = !set && self.queries.is_empty();
-        let matches = |query: &str| query == ALLOCATION_CONTEXT || (!set && query == "base:");
-        listed || self.queries.iter().any(|query| matches(query))
+    let mut queries = Vec::new();
+    for _ in 0..count {
+        match str::from_utf8(take_string(&mut data).ok_or_else(malformed)?) {
+            Ok(query) if query.contains(':') => queries.push(query),
+            _ => return Err(invalid("metadata query is not \"namespace:\" or \"namespace:leaf\"")),
+        }
     }
+    if data.is_empty() { Ok((name, queries)) } else { Err(malformed()) }
 }

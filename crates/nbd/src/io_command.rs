@@ -4,11 +4,11 @@
 //! gets. Never touches payloads. Write path, step 2.
 
 use ballast_block::buffer::BufferPool;
+use ballast_block::geometry::RangeOutsideVolume;
 use ballast_block::limits::NBD_REQUEST_BYTES_MAX;
 use ballast_block::{BLOCK_SIZE, ByteRange, IoCommand};
 use thiserror::Error;
 
-use crate::reply::{ReadRequest, StatusRequest};
 use crate::wire::{Errno, Request, command, command_flag};
 
 /// The negotiated settings that affect requests.
@@ -25,35 +25,12 @@ pub(crate) struct Negotiated {
 /// What to do for a valid request.
 #[derive(Debug)]
 pub(crate) enum Action {
-    Submit(IoCommand, Reply),
+    Submit(IoCommand),
     /// Run a write once its payload is there.
-    Write(ByteRange, Reply),
+    Write(ByteRange),
     /// Nothing to run: reply at once.
-    Answer(Reply),
+    Answer,
     Disconnect,
-}
-
-/// How a command is answered when it succeeds, and what its failures map to.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Reply {
-    Read(ReadRequest),
-    Status(StatusRequest),
-    /// A reply without data. `beyond_end` is the error number if the range turns out to be outside
-    /// the volume.
-    Done {
-        cookie: u64,
-        beyond_end: Errno,
-    },
-}
-
-impl Reply {
-    pub(crate) fn cookie(&self) -> u64 {
-        match self {
-            Reply::Read(read) => read.cookie,
-            Reply::Status(ask) => ask.cookie,
-            Reply::Done { cookie, .. } => *cookie,
-        }
-    }
 }
 
 /// Why a request is answered with an error at once.
@@ -63,8 +40,8 @@ pub(crate) enum Refusal {
     UnknownCommand(u16),
     #[error("command {command} does not take the flags {flags:#06x}")]
     BadFlags { command: u16, flags: u16 },
-    #[error("range of {length} bytes at {offset} is outside the volume of {size} bytes")]
-    Outside { offset: u64, length: u64, size: u64, errno: Errno },
+    #[error("{0}")]
+    Outside(RangeOutsideVolume, Errno),
     #[error("volume is open read-only; open it without @ro to write")]
     ReadOnly,
     #[error("read of {length} bytes is larger than the limit of {NBD_REQUEST_BYTES_MAX}; split it")]
@@ -78,7 +55,7 @@ pub(crate) enum Refusal {
 impl Refusal {
     pub(crate) fn errno(&self) -> Errno {
         match self {
-            Refusal::Outside { errno, .. } => *errno,
+            Refusal::Outside(_, errno) => *errno,
             Refusal::ReadOnly => Errno::NotPermitted,
             Refusal::ReadTooLarge { one_chunk: true, .. } => Errno::Overflow,
             Refusal::UnknownCommand(_)
@@ -97,14 +74,14 @@ impl Action {
             BufferPool::capacity_of(range.covering_blocks().count as usize * BLOCK_SIZE)
         };
         let cost = match self {
-            Action::Submit(IoCommand::Read { range }, _) => blocks(range),
-            Action::Write(range, _) if range.is_block_aligned() => blocks(range),
+            Action::Submit(IoCommand::Read { range }) => blocks(range),
+            Action::Write(range) if range.is_block_aligned() => blocks(range),
             // The leader merges partial blocks in a second buffer.
-            Action::Write(range, _) => {
+            Action::Write(range) => {
                 let length = usize::try_from(range.length).expect("within the request limit");
                 BufferPool::capacity_of(length) + blocks(range)
             }
-            Action::Submit(..) | Action::Answer(_) | Action::Disconnect => 0,
+            Action::Submit(_) | Action::Answer | Action::Disconnect => 0,
         };
         // The smallest budget holds no more.
         cost.min(NBD_REQUEST_BYTES_MAX)
@@ -119,68 +96,35 @@ pub(crate) fn check(request: &Request, export: &Negotiated) -> Result<Action, Re
     check_flags(request, export)?;
     match request.command {
         command::DISC => return Ok(Action::Disconnect),
-        command::FLUSH => {
-            let reply = Reply::Done { cookie: request.cookie, beyond_end: Errno::Invalid };
-            return Ok(Action::Submit(IoCommand::Flush, reply));
-        }
+        command::FLUSH => return Ok(Action::Submit(IoCommand::Flush)),
         _ => {}
     }
     let writes = matches!(request.command, command::WRITE | command::TRIM | command::WRITE_ZEROES);
     if writes && export.read_only {
         return Err(Refusal::ReadOnly);
     }
-    let range = ByteRange::new(request.offset, u64::from(request.length));
-    let beyond_end = beyond_end(request.command);
-    range.check_inside(export.size).map_err(|outside| Refusal::Outside {
-        offset: outside.offset,
-        length: outside.length,
-        size: outside.size,
-        errno: beyond_end,
-    })?;
-    let done = Reply::Done { cookie: request.cookie, beyond_end };
-    let action = match request.command {
-        command::READ => return read(request, range),
-        command::BLOCK_STATUS => return block_status(request, range, export),
-        // Prefetching for a client gains nothing here, so just report success.
-        command::CACHE => Action::Answer(done),
-        _ if range.length == 0 => Action::Answer(done),
-        command::WRITE => Action::Write(range, done),
-        command::TRIM => Action::Submit(IoCommand::Trim { range }, done),
-        command::WRITE_ZEROES => {
-            let may_unmap = request.flags & command_flag::NO_HOLE == 0;
-            Action::Submit(IoCommand::WriteZeroes { range, may_unmap }, done)
+    let (range, errno) = (request.range(), beyond_end(request));
+    range.check_inside(export.size).map_err(|outside| Refusal::Outside(outside, errno))?;
+    match request.command {
+        command::READ if range.length > NBD_REQUEST_BYTES_MAX as u64 => {
+            let one_chunk = request.has(command_flag::DF);
+            Err(Refusal::ReadTooLarge { length: range.length, one_chunk })
         }
-        unknown => return Err(Refusal::UnknownCommand(unknown)),
-    };
-    Ok(action)
-}
-
-fn read(request: &Request, range: ByteRange) -> Result<Action, Refusal> {
-    let one_chunk = request.flags & command_flag::DF != 0;
-    if range.length > NBD_REQUEST_BYTES_MAX as u64 {
-        return Err(Refusal::ReadTooLarge { length: range.length, one_chunk });
+        command::BLOCK_STATUS if !export.allocation => Err(Refusal::NoContext),
+        command::BLOCK_STATUS if range.length == 0 => Err(Refusal::EmptyStatus),
+        command::BLOCK_STATUS => Ok(Action::Submit(IoCommand::BlockStatus { range })),
+        // Prefetching for a client gains nothing here, so just report success.
+        command::CACHE => Ok(Action::Answer),
+        _ if range.length == 0 => Ok(Action::Answer),
+        command::READ => Ok(Action::Submit(IoCommand::Read { range })),
+        command::WRITE => Ok(Action::Write(range)),
+        command::TRIM => Ok(Action::Submit(IoCommand::Trim { range })),
+        command::WRITE_ZEROES => {
+            let may_unmap = !request.has(command_flag::NO_HOLE);
+            Ok(Action::Submit(IoCommand::WriteZeroes { range, may_unmap }))
+        }
+        unknown => Err(Refusal::UnknownCommand(unknown)),
     }
-    let reply = Reply::Read(ReadRequest { cookie: request.cookie, range, one_chunk });
-    if range.length == 0 {
-        return Ok(Action::Answer(reply));
-    }
-    Ok(Action::Submit(IoCommand::Read { range }, reply))
-}
-
-fn block_status(
-    request: &Request,
-    range: ByteRange,
-    export: &Negotiated,
-) -> Result<Action, Refusal> {
-    if !export.allocation {
-        return Err(Refusal::NoContext);
-    }
-    if range.length == 0 {
-        return Err(Refusal::EmptyStatus);
-    }
-    let one_extent = request.flags & command_flag::REQ_ONE != 0;
-    let reply = Reply::Status(StatusRequest { cookie: request.cookie, range, one_extent });
-    Ok(Action::Submit(IoCommand::BlockStatus { range }, reply))
 }
 
 /// Every command accepts FUA, since clients set it freely. It changes nothing: every completed
@@ -202,9 +146,9 @@ fn check_flags(request: &Request, export: &Negotiated) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The protocol requires ENOSPC for writes beyond the end.
-fn beyond_end(command: u16) -> Errno {
-    match command {
+/// The error number for a range outside the volume. The protocol requires ENOSPC for writes.
+pub(crate) fn beyond_end(request: &Request) -> Errno {
+    match request.command {
         command::WRITE | command::WRITE_ZEROES => Errno::NoSpace,
         _ => Errno::Invalid,
     }
@@ -280,16 +224,16 @@ mod tests {
     fn mapping() {
         let range = ByteRange::new(3, 5);
         let ok = |command, flags| check(&request(command, flags, 3, 5), &EXPORT).expect("good");
-        let Action::Submit(IoCommand::WriteZeroes { range: found, may_unmap: false }, _) =
+        let Action::Submit(IoCommand::WriteZeroes { range: found, may_unmap: false }) =
             ok(command::WRITE_ZEROES, command_flag::NO_HOLE)
         else {
             panic!("write zeroes without holes");
         };
         assert_eq!(found, range);
         let zeroes = ok(command::WRITE_ZEROES, command_flag::FAST_ZERO);
-        assert_matches!(zeroes, Action::Submit(IoCommand::WriteZeroes { may_unmap: true, .. }, _));
-        assert_matches!(ok(command::WRITE, 0), Action::Write(found, _) if found == range);
-        assert_matches!(ok(command::CACHE, 0), Action::Answer(_));
+        assert_matches!(zeroes, Action::Submit(IoCommand::WriteZeroes { may_unmap: true, .. }));
+        assert_matches!(ok(command::WRITE, 0), Action::Write(found) if found == range);
+        assert_matches!(ok(command::CACHE, 0), Action::Answer);
         assert_matches!(ok(command::DISC, 0xffff), Action::Disconnect);
         assert_eq!(refusal(request(9, 0, 0, 0), &EXPORT), Errno::Invalid);
     }
@@ -308,7 +252,7 @@ mod tests {
         assert_eq!(refusal(request(command::BLOCK_STATUS, 0, 0, 1), &export), Errno::Invalid);
         for command in [command::READ, command::WRITE, command::TRIM, command::WRITE_ZEROES] {
             let empty = check(&request(command, 0, 0, 0), &EXPORT);
-            assert_matches!(empty, Ok(Action::Answer(_)), "{command}");
+            assert_matches!(empty, Ok(Action::Answer), "{command}");
         }
     }
 

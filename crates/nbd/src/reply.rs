@@ -10,7 +10,7 @@ use ballast_session::ReplyQueue;
 use bytes::BufMut;
 
 use crate::limits::NBD_STATUS_EXTENTS_MAX;
-use crate::wire::{self, Errno, STRING_BYTES_MAX, allocation, chunk};
+use crate::wire::{self, Errno, Request, STRING_BYTES_MAX, allocation, chunk, command_flag};
 
 /// Encodes a connection's replies in the negotiated format.
 #[derive(Clone, Copy, Debug)]
@@ -48,28 +48,28 @@ impl Replier {
         });
     }
 
-    /// Data of a successful read of `range`.
+    /// Data of a successful `read`.
     ///
     /// # Panics
     /// When the parts do not add up to the range: a bug of the caller.
-    pub(crate) fn data(self, out: &mut ReplyQueue, read: ReadRequest, parts: Vec<ReadPart>) {
+    pub(crate) fn data(self, out: &mut ReplyQueue, read: Request, parts: Vec<ReadPart>) {
         let total: u64 = parts.iter().map(ReadPart::len).sum();
-        assert_eq!(total, read.range.length, "parts of a read must add up to its length");
+        assert_eq!(total, u64::from(read.length), "parts of a read must add up to its length");
         if !self.structured {
             out.put(|out| wire::put_simple_reply(out, None, read.cookie));
             parts.into_iter().for_each(|part| out.put_part(part));
-        } else if read.one_chunk {
+        } else if read.has(command_flag::DF) {
             one_chunk(out, read, parts);
         } else {
             chunks(out, read, parts);
         }
     }
 
-    /// Extents of a successful block status of `range`: merged, clipped to the range.
+    /// Extents of a successful block status: merged, clipped to its range.
     ///
     /// # Panics
     /// When there are none: a bug of the caller.
-    pub(crate) fn status(self, out: &mut ReplyQueue, ask: StatusRequest, all: &[StatusExtent]) {
+    pub(crate) fn status(self, out: &mut ReplyQueue, ask: Request, all: &[StatusExtent]) {
         let extents = merged(ask, all);
         assert!(!extents.is_empty(), "a block status must cover the start of its range");
         out.put(|out| {
@@ -85,29 +85,11 @@ impl Replier {
     }
 }
 
-/// The fields of a read request that its reply needs.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ReadRequest {
-    pub(crate) cookie: u64,
-    pub(crate) range: ByteRange,
-    /// The client asked for an unfragmented reply.
-    pub(crate) one_chunk: bool,
-}
-
-/// The fields of a block status request that its reply needs.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct StatusRequest {
-    pub(crate) cookie: u64,
-    pub(crate) range: ByteRange,
-    /// The client asked for the first extent only.
-    pub(crate) one_extent: bool,
-}
-
 /// Queues one chunk per run of data and per hole, and marks the last as final. Data chunks are
 /// split between parts to stay within the advertised maximum payload, which no single part exceeds.
-fn chunks(out: &mut ReplyQueue, read: ReadRequest, mut parts: Vec<ReadPart>) {
+fn chunks(out: &mut ReplyQueue, read: Request, mut parts: Vec<ReadPart>) {
     parts.retain(|part| !part.is_empty());
-    let mut offset = read.range.offset;
+    let mut offset = read.offset;
     let mut parts = parts.into_iter();
     while let Some(first) = parts.as_slice().first() {
         let hole = is_hole(first);
@@ -136,8 +118,8 @@ fn is_hole(part: &ReadPart) -> bool {
 }
 
 /// Queues a single chunk: a hole if the whole range is one, else data with the holes zero-filled.
-fn one_chunk(out: &mut ReplyQueue, read: ReadRequest, parts: Vec<ReadPart>) {
-    let ByteRange { offset, length } = read.range;
+fn one_chunk(out: &mut ReplyQueue, read: Request, parts: Vec<ReadPart>) {
+    let ByteRange { offset, length } = read.range();
     if parts.iter().all(|part| part.is_empty() || is_hole(part)) {
         return put_hole(out, true, read.cookie, offset, length);
     }
@@ -161,10 +143,10 @@ fn put_data_head(out: &mut ReplyQueue, done: bool, cookie: u64, offset: u64, len
     });
 }
 
-fn merged(ask: StatusRequest, all: &[StatusExtent]) -> Vec<StatusExtent> {
-    let limit = if ask.one_extent { 1 } else { NBD_STATUS_EXTENTS_MAX };
+fn merged(ask: Request, all: &[StatusExtent]) -> Vec<StatusExtent> {
+    let limit = if ask.has(command_flag::REQ_ONE) { 1 } else { NBD_STATUS_EXTENTS_MAX };
     let mut extents: Vec<StatusExtent> = Vec::new();
-    let mut left = ask.range.length;
+    let mut left = u64::from(ask.length);
     for extent in all {
         let length = extent.length.min(left);
         if length == 0 {
@@ -183,11 +165,7 @@ fn merged(ask: StatusRequest, all: &[StatusExtent]) -> Vec<StatusExtent> {
 
 /// Truncates `message` to the protocol's maximum string length.
 pub(crate) fn clipped(message: &str) -> &str {
-    let mut end = message.len().min(STRING_BYTES_MAX);
-    while !message.is_char_boundary(end) {
-        end -= 1;
-    }
-    &message[..end]
+    &message[..message.floor_char_boundary(STRING_BYTES_MAX)]
 }
 
 /// The error number of a failed command. `error` must not be one that ends the session.
@@ -211,13 +189,22 @@ mod tests {
     use bytes::{Buf, Bytes};
 
     use super::*;
+    use crate::wire::command;
+
+    const SIMPLE: Replier = Replier { structured: false };
+    const STRUCTURED: Replier = Replier { structured: true };
 
     fn sent(queue: &mut ReplyQueue) -> Vec<u8> {
         queue.copy_to_bytes(queue.remaining()).to_vec()
     }
 
-    fn read(offset: u64, length: u64, one_chunk: bool) -> ReadRequest {
-        ReadRequest { cookie: 7, range: ByteRange::new(offset, length), one_chunk }
+    fn read(offset: u64, length: u64, one_chunk: bool) -> Request {
+        let flags = if one_chunk { command_flag::DF } else { 0 };
+        Request { flags, command: command::READ, cookie: 7, offset, length: length as u32 }
+    }
+
+    fn status(length: u32) -> Request {
+        Request { flags: 0, command: command::BLOCK_STATUS, cookie: 7, offset: 0, length }
     }
 
     fn data(bytes: &'static [u8]) -> ReadPart {
@@ -230,7 +217,7 @@ mod tests {
     fn simple_read_spells_holes_out() {
         let mut queue = ReplyQueue::default();
         let parts = vec![data(b"ab"), ReadPart::Hole(3), data(b"c")];
-        Replier { structured: false }.data(&mut queue, read(0, 6, false), parts);
+        SIMPLE.data(&mut queue, read(0, 6, false), parts);
         let expected = [b"\x67\x44\x66\x98\0\0\0\0", COOKIE, b"ab\0\0\0c"].concat();
         assert_eq!(sent(&mut queue), expected);
     }
@@ -239,7 +226,7 @@ mod tests {
     fn structured_read_has_a_chunk_per_run() {
         let mut queue = ReplyQueue::default();
         let parts = vec![data(b"a"), data(b"b"), ReadPart::Hole(3), data(b""), ReadPart::Hole(1)];
-        Replier { structured: true }.data(&mut queue, read(0x1000, 6, false), parts);
+        STRUCTURED.data(&mut queue, read(0x1000, 6, false), parts);
         let expected = [
             b"\x66\x8e\x33\xef\0\0\0\x01",
             COOKIE,
@@ -257,7 +244,7 @@ mod tests {
         const HALF: usize = TRANSFER_BYTES_MAX / 2;
         let mut queue = ReplyQueue::default();
         let parts = vec![ReadPart::Data(vec![1; HALF].into()); 5];
-        Replier { structured: true }.data(&mut queue, read(0, 5 * HALF as u64, false), parts);
+        STRUCTURED.data(&mut queue, read(0, 5 * HALF as u64, false), parts);
         let mut chunks = Vec::new();
         while queue.has_remaining() {
             queue.advance(16);
@@ -272,13 +259,13 @@ mod tests {
     fn unfragmented_read_is_one_chunk() {
         let mut queue = ReplyQueue::default();
         let parts = vec![ReadPart::Hole(2), data(b"b")];
-        Replier { structured: true }.data(&mut queue, read(0, 3, true), parts);
+        STRUCTURED.data(&mut queue, read(0, 3, true), parts);
         let head: &[u8] = b"\x66\x8e\x33\xef\0\x01\0\x01";
         let expected = [head, COOKIE, b"\0\0\0\x0b\0\0\0\0\0\0\0\0\0\0b"].concat();
         assert_eq!(sent(&mut queue), expected);
 
         let parts = vec![ReadPart::Hole(2), ReadPart::Hole(1)];
-        Replier { structured: true }.data(&mut queue, read(0, 3, true), parts);
+        STRUCTURED.data(&mut queue, read(0, 3, true), parts);
         let head: &[u8] = b"\x66\x8e\x33\xef\0\x01\0\x02";
         let expected = [head, COOKIE, b"\0\0\0\x0c\0\0\0\0\0\0\0\0\0\0\0\x03"].concat();
         assert_eq!(sent(&mut queue), expected);
@@ -288,17 +275,17 @@ mod tests {
     fn status_is_merged_and_clipped() {
         let extent = |length, allocated| StatusExtent { length, allocated };
         let all = [extent(1, true), extent(2, true), extent(0, false), extent(9, false)];
-        let mut ask = StatusRequest { cookie: 7, range: ByteRange::new(0, 8), one_extent: false };
+        let mut ask = status(8);
         let mut queue = ReplyQueue::default();
-        Replier { structured: true }.status(&mut queue, ask, &all);
+        STRUCTURED.status(&mut queue, ask, &all);
         let head: &[u8] = b"\x66\x8e\x33\xef\0\x01\0\x05";
         let allocated = b"\0\0\0\x03\0\0\0\0";
         let expected =
             [head, COOKIE, b"\0\0\0\x14\0\0\0\x01", allocated, b"\0\0\0\x05\0\0\0\x03"].concat();
         assert_eq!(sent(&mut queue), expected);
 
-        ask.one_extent = true;
-        Replier { structured: true }.status(&mut queue, ask, &all);
+        ask.flags = command_flag::REQ_ONE;
+        STRUCTURED.status(&mut queue, ask, &all);
         let expected = [head, COOKIE, b"\0\0\0\x0c\0\0\0\x01", allocated].concat();
         assert_eq!(sent(&mut queue), expected);
     }
@@ -308,19 +295,17 @@ mod tests {
         let all: Vec<_> = (0..NBD_STATUS_EXTENTS_MAX as u64 * 2)
             .map(|number| StatusExtent { length: 4096, allocated: number % 2 == 0 })
             .collect();
-        let range = ByteRange::new(0, u64::from(u32::MAX));
-        let ask = StatusRequest { cookie: 7, range, one_extent: false };
-        assert_eq!(merged(ask, &all), all[..NBD_STATUS_EXTENTS_MAX]);
+        assert_eq!(merged(status(u32::MAX), &all), all[..NBD_STATUS_EXTENTS_MAX]);
     }
 
     #[test]
     fn structured_errors_carry_a_message() {
         let mut queue = ReplyQueue::default();
-        Replier { structured: true }.error(&mut queue, 7, Errno::NoSpace, "full");
+        STRUCTURED.error(&mut queue, 7, Errno::NoSpace, "full");
         let head: &[u8] = b"\x66\x8e\x33\xef\0\x01\x80\x01";
         let expected = [head, COOKIE, b"\0\0\0\x0a\0\0\0\x1c\0\x04full"].concat();
         assert_eq!(sent(&mut queue), expected);
-        Replier { structured: false }.error(&mut queue, 7, Errno::NoSpace, "full");
+        SIMPLE.error(&mut queue, 7, Errno::NoSpace, "full");
         assert_eq!(sent(&mut queue), [b"\x67\x44\x66\x98\0\0\0\x1c", COOKIE].concat());
     }
 
@@ -341,8 +326,8 @@ mod tests {
         let block = Bytes::from(vec![9; 4096]);
         let mut queue = ReplyQueue::default();
         let part = ReadPart::Data(block.clone());
-        Replier { structured: true }.data(&mut queue, read(0, 4096, false), vec![part]);
-        Replier { structured: true }.done(&mut queue, 8);
+        STRUCTURED.data(&mut queue, read(0, 4096, false), vec![part]);
+        STRUCTURED.done(&mut queue, 8);
         assert_eq!(queue.remaining(), 28 + 4096 + 16);
         let mut slices = [IoSlice::new(&[]); 8];
         assert_eq!(queue.chunks_vectored(&mut slices), 3);
@@ -359,7 +344,7 @@ mod tests {
         let length = 32 << 20;
         let mut queue = ReplyQueue::default();
         let hole = vec![ReadPart::Hole(length)];
-        Replier { structured: false }.data(&mut queue, read(0, length, false), hole);
+        SIMPLE.data(&mut queue, read(0, length, false), hole);
         assert_eq!(queue.remaining() as u64, 16 + length);
         let mut slices = [IoSlice::new(&[]); 8];
         assert_eq!(queue.chunks_vectored(&mut slices), 8);

@@ -15,13 +15,13 @@ use bytes::Buf;
 
 use crate::error::SessionError;
 use crate::export::{ExportInfo, ListExportsError, OpenExport, OpenExportError};
-use crate::handshake::{Handshake, Question, Step};
-use crate::io_command::{self, Action, Negotiated, Refusal, Reply};
+use crate::handshake::{Handshake, Step};
+use crate::io_command::{self, Action, Negotiated, Refusal, beyond_end};
 use crate::limits::{
     NBD_CONNECTION_OWN_BYTES, NBD_HANDSHAKE_REPLY_BYTES_MAX, NBD_OPTION_BYTES_MAX,
 };
 use crate::reply::{Replier, errno_of};
-use crate::wire::{Errno, OPTION_HEADER_BYTES, REQUEST_BYTES, Request, command};
+use crate::wire::{OPTION_HEADER_BYTES, REQUEST_BYTES, Request, command};
 
 /// The read-ahead limit during the handshake: one option's header and data.
 const HANDSHAKE_INPUT_BYTES: usize = OPTION_HEADER_BYTES + NBD_OPTION_BYTES_MAX;
@@ -37,7 +37,6 @@ pub struct Session {
     input: Input,
     replies: ReplyQueue,
     phase: Phase,
-    shutting_down: bool,
     /// This connection's share of the thread's memory; `None` if only its own limits apply.
     share: Option<Share>,
 }
@@ -55,7 +54,6 @@ pub struct SuspendedHandshake {
     handshake: Handshake,
     input: Input,
     replies: ReplyQueue,
-    shutting_down: bool,
 }
 
 const _: () = {
@@ -100,13 +98,7 @@ impl Session {
     pub fn new() -> Self {
         let mut replies = ReplyQueue::default();
         let phase = Phase::Handshake(Handshake::new(&mut replies));
-        Self {
-            input: Input::new(CONNECTION_INPUT_BYTES),
-            replies,
-            phase,
-            shutting_down: false,
-            share: None,
-        }
+        Self { input: Input::new(CONNECTION_INPUT_BYTES), replies, phase, share: None }
     }
 
     /// Lets a new client ask for TLS.
@@ -142,10 +134,10 @@ impl Session {
     /// # Panics
     /// When no export is being opened: a bug of the caller.
     pub fn suspend(self) -> SuspendedHandshake {
-        let Self { input, replies, phase, shutting_down, share: _ } = self;
+        let Self { input, replies, phase, share: _ } = self;
         match phase {
             Phase::Handshake(handshake) if handshake.is_opening() => {
-                SuspendedHandshake { handshake, input, replies, shutting_down }
+                SuspendedHandshake { handshake, input, replies }
             }
             _ => panic!("a session was suspended while it was not asking to open an export"),
         }
@@ -153,9 +145,9 @@ impl Session {
 
     /// Continues after [`Session::suspend`]. The next call must be [`Session::export_opened`].
     pub fn resume(suspended: SuspendedHandshake) -> Self {
-        let SuspendedHandshake { handshake, input, replies, shutting_down } = suspended;
+        let SuspendedHandshake { handshake, input, replies } = suspended;
         let phase = Phase::Handshake(handshake);
-        Self { input, replies, phase, shutting_down, share: None }
+        Self { input, replies, phase, share: None }
     }
 
     /// Gives back the memory of what has been answered. [`Session::next_event`] does that too, so
@@ -184,18 +176,16 @@ impl Session {
         match &mut self.phase {
             Phase::Handshake(handshake) => {
                 while self.replies.remaining() <= NBD_HANDSHAKE_REPLY_BYTES_MAX {
-                    let step =
-                        handshake.step(&mut self.input, &mut self.replies, self.shutting_down)?;
-                    let event = match step {
+                    let event = match handshake.step(&mut self.input, &mut self.replies)? {
                         Step::Taken => continue,
                         Step::Starved => return Ok(None),
-                        Step::Ask(Question::StartTls) if !self.input.waiting().is_empty() => {
+                        Step::StartTls if !self.input.waiting().is_empty() => {
                             return Err(SessionError::DataBeforeTls);
                         }
-                        Step::Ask(Question::StartTls) => Event::StartTls,
-                        Step::Ask(Question::List) => Event::ListExports,
-                        Step::Ask(Question::Open(open)) => Event::OpenExport(open),
-                        Step::Ask(Question::Abort) => {
+                        Step::StartTls => Event::StartTls,
+                        Step::List => Event::ListExports,
+                        Step::Open(open) => Event::OpenExport(open),
+                        Step::Abort => {
                             self.phase = Phase::Aborted;
                             return Ok(None);
                         }
@@ -216,16 +206,12 @@ impl Session {
     /// What the session needs after [`Session::next_event`] has returned `None`.
     pub fn want(&mut self) -> Want<'_> {
         let drained = !self.replies.has_remaining();
+        let is_backed_up = self.replies.remaining() > NBD_HANDSHAKE_REPLY_BYTES_MAX;
         match &mut self.phase {
-            Phase::Handshake(handshake) => {
-                let available = self.replies.remaining() <= NBD_HANDSHAKE_REPLY_BYTES_MAX;
-                let first = self.input.space(HANDSHAKE_INPUT_BYTES);
-                if handshake.wants_input() && available && !first.is_empty() {
-                    Want::Read { first, then: &mut [] }
-                } else {
-                    Want::Nothing
-                }
+            Phase::Handshake(handshake) if handshake.wants_input() && !is_backed_up => {
+                Want::read(self.input.space(HANDSHAKE_INPUT_BYTES), &mut [])
             }
+            Phase::Handshake(_) => Want::Nothing,
             Phase::Transmission(transmission) => transmission.want(&mut self.input, &self.replies),
             Phase::Aborted if !drained => Want::Nothing,
             Phase::Aborted | Phase::Failed(_) => Want::Close,
@@ -278,10 +264,9 @@ impl Session {
         match handshake.opened(export, &mut self.replies) {
             Ok(None) => {}
             Ok(Some(negotiated)) => {
-                self.phase = Phase::Transmission(Transmission::new(negotiated));
-                if self.shutting_down {
-                    self.end();
-                }
+                let first =
+                    if handshake.shutting_down { Receiving::Over } else { Receiving::Header };
+                self.phase = Phase::Transmission(Transmission::new(negotiated, first));
             }
             Err(error) => self.phase = Phase::Failed(error),
         }
@@ -327,8 +312,10 @@ impl Session {
     /// Begins the node's shutdown: refuses further options or, after the handshake, ends the
     /// session like [`Session::end`].
     pub fn begin_shutdown(&mut self) {
-        self.shutting_down = true;
-        self.end();
+        match &mut self.phase {
+            Phase::Handshake(handshake) => handshake.shutting_down = true,
+            _ => self.end(),
+        }
     }
 
     /// Ends the session because the client has lost its attachment. No more requests are read, run
@@ -357,7 +344,7 @@ impl Session {
     /// When the command is not in flight: a bug of the caller.
     pub fn handle_of(&self, id: CommandId) -> u64 {
         match &self.phase {
-            Phase::Transmission(transmission) => transmission.in_flight.reply(id).cookie(),
+            Phase::Transmission(transmission) => transmission.in_flight.reply(id).cookie,
             _ => panic!("a handle without a command"),
         }
     }
@@ -375,7 +362,7 @@ struct Transmission {
     negotiated: Negotiated,
     replier: Replier,
     receiving: Receiving,
-    in_flight: InFlight<Reply>,
+    in_flight: InFlight<Request>,
     /// Payload of the last request, in bytes. A large payload is usually followed by another, so
     /// only the next header is read ahead then.
     last_payload: usize,
@@ -386,7 +373,7 @@ enum Receiving {
     /// Waiting for the 28-byte header.
     Header,
     /// A valid request, waiting for a slot and for memory.
-    Admitting(Action),
+    Admitting(Request, Action),
     /// A write that has its slot and waits for the caller's buffer.
     AwaitingBuffer { range: ByteRange, id: CommandId },
     /// A write whose payload is being read into its buffer.
@@ -400,11 +387,11 @@ enum Receiving {
 }
 
 impl Transmission {
-    fn new(negotiated: Negotiated) -> Self {
+    fn new(negotiated: Negotiated, receiving: Receiving) -> Self {
         Self {
             negotiated,
             replier: Replier { structured: negotiated.structured },
-            receiving: Receiving::Header,
+            receiving,
             in_flight: InFlight::default(),
             last_payload: 0,
         }
@@ -425,7 +412,7 @@ impl Transmission {
                     let Some(bytes) = input.take::<REQUEST_BYTES>() else { return Ok(None) };
                     self.header(&bytes)?;
                 }
-                Receiving::Admitting(action) => {
+                Receiving::Admitting(_, action) => {
                     if !self.in_flight.reserve_space(action.memory_cost(), out, share.as_mut()) {
                         return Ok(None);
                     }
@@ -470,7 +457,7 @@ impl Transmission {
             return Err(SessionError::WriteTooLarge { length: request.length });
         }
         self.receiving = match io_command::check(&request, &self.negotiated) {
-            Ok(action) => Receiving::Admitting(action),
+            Ok(action) => Receiving::Admitting(request, action),
             Err(refusal) => {
                 Receiving::Discarding { left: payload, cookie: request.cookie, refusal }
             }
@@ -480,23 +467,25 @@ impl Transmission {
 
     fn admit(&mut self, out: &mut ReplyQueue) -> Option<Event> {
         let admitted = std::mem::replace(&mut self.receiving, Receiving::Header);
-        let Receiving::Admitting(action) = admitted else {
+        let Receiving::Admitting(request, action) = admitted else {
             unreachable!("called in this state only");
         };
         let cost = action.memory_cost();
         match action {
-            Action::Submit(command, reply) => {
-                let id = self.in_flight.insert(reply, cost);
+            Action::Submit(command) => {
+                let id = self.in_flight.insert(request, cost);
                 return Some(Event::Command { id, command });
             }
-            Action::Write(range, reply) => {
-                let id = self.in_flight.insert(reply, cost);
+            Action::Write(range) => {
+                let id = self.in_flight.insert(request, cost);
                 let length = usize::try_from(range.length).expect("within the request limit");
                 self.receiving = Receiving::AwaitingBuffer { range, id };
                 return Some(Event::PayloadBuffer { length });
             }
-            Action::Answer(Reply::Read(read)) => self.replier.empty_read(out, read.cookie),
-            Action::Answer(reply) => self.replier.done(out, reply.cookie()),
+            Action::Answer if request.command == command::READ => {
+                self.replier.empty_read(out, request.cookie)
+            }
+            Action::Answer => self.replier.done(out, request.cookie),
             Action::Disconnect => self.receiving = Receiving::Ended,
         }
         None
@@ -544,26 +533,25 @@ impl Transmission {
     }
 
     fn complete(&mut self, id: CommandId, result: Result<IoReply, IoError>, out: &mut ReplyQueue) {
-        let reply = self.in_flight.remove(id);
+        let request = self.in_flight.remove(id);
         if result.as_ref().is_err_and(IoError::ends_session) {
             self.receiving = Receiving::Over;
         }
         if self.is_over() {
             return;
         }
-        match (reply, result) {
-            (Reply::Read(read), Ok(IoReply::Data(parts))) => self.replier.data(out, read, parts),
-            (Reply::Status(ask), Ok(IoReply::Status(all))) => self.replier.status(out, ask, &all),
-            (Reply::Done { cookie, .. }, Ok(IoReply::Done)) => self.replier.done(out, cookie),
-            (_, Err(error)) => {
-                let beyond_end = match reply {
-                    Reply::Done { beyond_end, .. } => beyond_end,
-                    Reply::Read(_) | Reply::Status(_) => Errno::Invalid,
-                };
-                let errno = errno_of(&error, beyond_end);
-                self.replier.error(out, reply.cookie(), errno, &error.to_string());
+        let returns_data = matches!(request.command, command::READ | command::BLOCK_STATUS);
+        match (request.command, result) {
+            (command::READ, Ok(IoReply::Data(parts))) => self.replier.data(out, request, parts),
+            (command::BLOCK_STATUS, Ok(IoReply::Status(all))) => {
+                self.replier.status(out, request, &all)
             }
-            (reply, Ok(wrong)) => panic!("{wrong:?} is no answer to {reply:?}"),
+            (_, Ok(IoReply::Done)) if !returns_data => self.replier.done(out, request.cookie),
+            (_, Err(error)) => {
+                let errno = errno_of(&error, beyond_end(&request));
+                self.replier.error(out, request.cookie, errno, &error.to_string());
+            }
+            (_, Ok(wrong)) => panic!("{wrong:?} is no answer to {request:?}"),
         }
     }
 }

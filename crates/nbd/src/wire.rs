@@ -2,7 +2,8 @@
 //!
 //! Owns encoding and decoding of fixed headers, all big-endian. Never decides anything.
 
-use bytes::BufMut;
+use ballast_block::ByteRange;
+use bytes::{Buf, BufMut};
 
 /// First magic of the server's greeting ("NBDMAGIC").
 pub(crate) const GREETING_MAGIC: u64 = 0x4e42_444d_4147_4943;
@@ -140,13 +141,11 @@ impl OptionHeader {
     /// # Errors
     /// The magic found when it is not that of an option.
     pub(crate) fn decode(bytes: &[u8; OPTION_HEADER_BYTES]) -> Result<Self, u64> {
-        let mut fields = Fields(bytes);
-        match fields.u64() {
-            Some(OPTION_MAGIC) => {}
-            found => return Err(found.unwrap_or_default()),
+        let mut fields = &bytes[..];
+        match fields.get_u64() {
+            OPTION_MAGIC => Ok(Self { option: fields.get_u32(), length: fields.get_u32() }),
+            found => Err(found),
         }
-        let option = fields.u32().expect("16 bytes hold it");
-        Ok(Self { option, length: fields.u32().expect("16 bytes hold it") })
     }
 }
 
@@ -166,19 +165,26 @@ impl Request {
     /// # Errors
     /// The magic found when it is not that of a request.
     pub(crate) fn decode(bytes: &[u8; REQUEST_BYTES]) -> Result<Self, u32> {
-        const FITS: &str = "28 bytes hold it";
-        let mut fields = Fields(bytes);
-        let magic = fields.u32().expect(FITS);
+        let mut fields = &bytes[..];
+        let magic = fields.get_u32();
         if magic != REQUEST_MAGIC {
             return Err(magic);
         }
         Ok(Self {
-            flags: fields.u16().expect(FITS),
-            command: fields.u16().expect(FITS),
-            cookie: fields.u64().expect(FITS),
-            offset: fields.u64().expect(FITS),
-            length: fields.u32().expect(FITS),
+            flags: fields.get_u16(),
+            command: fields.get_u16(),
+            cookie: fields.get_u64(),
+            offset: fields.get_u64(),
+            length: fields.get_u32(),
         })
+    }
+
+    pub(crate) fn range(&self) -> ByteRange {
+        ByteRange::new(self.offset, self.length.into())
+    }
+
+    pub(crate) fn has(&self, flag: u16) -> bool {
+        self.flags & flag != 0
     }
 }
 
@@ -212,43 +218,11 @@ pub(crate) fn put_chunk(out: &mut impl BufMut, done: bool, kind: u16, cookie: u6
     out.put_u32(length);
 }
 
-/// Reads fields from the front of bytes; `None` when they are too short.
-pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
-
-impl<'a> Fields<'a> {
-    pub(crate) fn bytes(&mut self, length: usize) -> Option<&'a [u8]> {
-        let (front, rest) = self.0.split_at_checked(length)?;
-        self.0 = rest;
-        Some(front)
-    }
-
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (front, rest) = self.0.split_first_chunk()?;
-        self.0 = rest;
-        Some(*front)
-    }
-
-    pub(crate) fn u16(&mut self) -> Option<u16> {
-        self.array().map(u16::from_be_bytes)
-    }
-
-    pub(crate) fn u32(&mut self) -> Option<u32> {
-        self.array().map(u32::from_be_bytes)
-    }
-
-    pub(crate) fn u64(&mut self) -> Option<u64> {
-        self.array().map(u64::from_be_bytes)
-    }
-
-    /// A string of at most [`STRING_BYTES_MAX`] bytes with a 32-bit length prefix.
-    pub(crate) fn string(&mut self) -> Option<&'a [u8]> {
-        let length = usize::try_from(self.u32()?).ok()?;
-        if length > STRING_BYTES_MAX { None } else { self.bytes(length) }
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
+/// Takes a string of at most [`STRING_BYTES_MAX`] bytes with a 32-bit length prefix from the front
+/// of `fields`; `None` when they are too short.
+pub(crate) fn take_string<'a>(fields: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(fields.try_get_u32().ok()?).ok()?;
+    if length > STRING_BYTES_MAX { None } else { fields.split_off(..length) }
 }
 
 #[cfg(test)]
@@ -302,12 +276,11 @@ mod tests {
 
     #[test]
     fn short_fields_are_none() {
-        let mut fields = Fields(&[0, 0, 0, 9, 1]);
-        assert_eq!(fields.string(), None);
-        assert_eq!(Fields(&[1]).u16(), None);
-        assert_eq!(Fields(&[0, 0, 0, 1, 7]).string(), Some(&[7][..]));
+        assert_eq!(take_string(&mut &[0, 0, 0, 9, 1][..]), None);
+        assert_eq!(take_string(&mut &[1][..]), None);
+        assert_eq!(take_string(&mut &[0, 0, 0, 1, 7][..]), Some(&[7][..]));
         let mut long = vec![0, 0, 0x10, 1];
         long.resize(4 + 4097, 0);
-        assert_eq!(Fields(&long).string(), None);
+        assert_eq!(take_string(&mut &long[..]), None);
     }
 }
