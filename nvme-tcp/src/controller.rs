@@ -63,7 +63,7 @@ pub enum Step {
 }
 
 /// The state that a host reads and sets through an admin queue.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Controller {
     identity: Identity,
     configuration: u32,
@@ -86,21 +86,7 @@ pub struct Controller {
 impl Controller {
     /// A controller that is not enabled yet, and whose path is inaccessible.
     pub fn new(identity: Identity, keep_alive: Duration) -> Self {
-        Self {
-            identity,
-            configuration: 0,
-            was_enabled: false,
-            has_ended: false,
-            keep_alive,
-            allowed_events: 0,
-            event_requests: VecDeque::new(),
-            due_events: 0,
-            ana: AnaState::Inaccessible,
-            ana_changes: 0,
-            is_ana_unread: false,
-            keep_alives_since_read: 0,
-            has_namespace_changed: false,
-        }
+        Self { identity, keep_alive, ..Self::default() }
     }
 
     /// For how long the host may be silent; zero if there is no limit.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::authentication::{self, Challenge, HASH_BYTES, header, message};
 use crate::connect::{self, ANY_CONTROLLER, Connect, NO_FLOW_CONTROL};
@@ -20,7 +20,8 @@ use crate::reply;
 use crate::status::Status;
 use crate::wire::{
     COMMAND_BYTES, COMMON_BYTES, Command, Digests, Framing, IC_BYTES, Layout, NAMESPACE,
-    SHORT_HEADER_BYTES, admin, fabrics, flag, io, pdu, set, sgl, u16_at, u32_at, u64_at,
+    SHORT_HEADER_BYTES, admin, check_digest, fabrics, flag, io, pdu, set, sgl, u16_at, u32_at,
+    u64_at,
 };
 
 /// A command, and the data that goes with it.
@@ -122,12 +123,8 @@ impl Request {
 
     /// Identifies the namespace: see [`Completion::size`].
     pub fn namespace() -> Self {
-        Self::new(
-            admin::IDENTIFY,
-            NAMESPACE,
-            &[identify::cns::NAMESPACE.into()],
-            identify::PAGE_BYTES,
-        )
+        let dwords = [identify::cns::NAMESPACE.into()];
+        Self::new(admin::IDENTIFY, NAMESPACE, &dwords, identify::PAGE_BYTES)
     }
 
     /// The first `length` bytes of a log page.
@@ -247,17 +244,10 @@ impl HostQueue {
     pub fn new(habits: Habits) -> Self {
         let mut specific = [0; IC_BYTES - COMMON_BYTES];
         specific[3] = habits.digests.bits();
-        let (mut output, input) = (BytesMut::new(), BytesMut::new());
-        let plain = Framing { digests: Digests::default(), alignment: 4 };
-        plain.put_header(&mut output, (pdu::IC_REQ, 0), &specific, 0);
-        Self {
-            output,
-            input,
-            habits,
-            is_initialized: false,
-            next_id: 0,
-            in_flight: BTreeMap::new(),
-        }
+        let mut output = BytesMut::new();
+        Framing::PLAIN.put_header(&mut output, (pdu::IC_REQ, 0), &specific, 0);
+        let (input, in_flight) = Default::default();
+        Self { output, input, habits, is_initialized: false, next_id: 0, in_flight }
     }
 
     /// Whether ICResp has come.
@@ -317,7 +307,7 @@ impl HostQueue {
 
     fn take(&mut self, pdu: Bytes) -> Result<Option<Completion>, SessionError> {
         let layout = Layout::of(&pdu, SHORT_HEADER_BYTES, self.habits.digests)?;
-        let Layout { before, data } = layout.ok_or(SessionError::HeaderField { offset: 4 })?;
+        let Layout { before, data, .. } = layout.ok_or(SessionError::HeaderField { offset: 4 })?;
         let id = u16_at(&pdu, if pdu[0] == pdu::RESPONSE { 20 } else { 8 });
         let kept =
             self.in_flight.remove(&id).ok_or(SessionError::Sequence("an answer to nothing"))?;
@@ -328,10 +318,8 @@ impl HostQueue {
                 return Ok(Some(Completion { id, status, result, data }));
             }
             pdu::C2H_DATA => {
-                let (data, mut digest) = (pdu.slice(before..before + data), &pdu[before + data..]);
-                if digest.has_remaining() && digest.get_u32_le() != crc32c::crc32c(&data) {
-                    return Err(SessionError::DataDigest);
-                }
+                let data = pdu.slice(before..before + data);
+                check_digest(&data, &pdu[before + data.len()..])?;
                 if pdu[1] & flag::SUCCESS != 0 {
                     return Ok(Some(Completion { id, status: Status::SUCCESS, result: 0, data }));
                 }

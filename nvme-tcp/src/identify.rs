@@ -41,7 +41,7 @@ pub(crate) const ANA_EVENTS: u32 = 1 << 11;
 pub(crate) const EVENT_REQUESTS_MAX: usize = 4;
 
 /// What a controller says about itself.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Identity {
     /// `None` for the discovery subsystem.
     pub subsystem: Option<Subsystem>,

@@ -71,10 +71,8 @@ pub(crate) fn check(command: &Command, in_capsule: usize) -> Result<Action, Stat
         io::READ if command.sgl_type() != sgl::TRANSPORT => Err(Status::INVALID_SGL),
         io::READ => {
             let range = transferred(command, range()?)?;
-            Ok(Action::Run(
-                IoCommand::Read { range },
-                BufferPool::capacity_of(command.data_length()),
-            ))
+            let cost = BufferPool::capacity_of(command.data_length());
+            Ok(Action::Run(IoCommand::Read { range }, cost))
         }
         io::WRITE_ZEROES => {
             let may_unmap = command.dword(12) & MAY_DEALLOCATE != 0;

@@ -2,6 +2,8 @@
 //!
 //! Never reads, writes or waits. Write path, steps 2 and 8.
 
+use std::collections::VecDeque;
+
 use ballast_block::buffer::BufferPool;
 use ballast_block::limits::CONNECTION_INPUT_BYTES;
 use ballast_block::{AlignedBuf, IoCommand, IoError, IoReply};
@@ -10,18 +12,20 @@ use bytes::Buf;
 
 use crate::error::SessionError;
 use crate::event::Event;
-use crate::io_command::{self, Action, Purpose};
+use crate::io_command::{self, Action, Incoming, Purpose};
+use crate::limits::NVME_QUEUE_ENTRIES_MAX;
 use crate::reply::Replier;
 use crate::status::Status;
-use crate::transfer::{Transfer, Transfers};
 use crate::wire::{
-    COMMAND_HEADER_BYTES, COMMON_BYTES, Command, DIGEST_BYTES, Layout, next_header, pdu,
+    COMMAND_HEADER_BYTES, Command, DIGEST_BYTES, Layout, check_digest, next_header, pdu, u16_at,
+    u32_at,
 };
 
 /// What is read ahead behind large data: its digest, and the next header with its own. Large data
 /// is usually followed by more, which is to go straight into its buffer.
 const NEXT_HEADER_BYTES: usize = COMMAND_HEADER_BYTES + 2 * DIGEST_BYTES;
 
+#[derive(Default)]
 pub(crate) struct IoQueue {
     receiving: Receiving,
     /// Keeps the host's number of each command.
@@ -31,37 +35,20 @@ pub(crate) struct IoQueue {
 }
 
 /// The PDU at the front of the input.
+#[derive(Default)]
 enum Receiving {
+    #[default]
     Header,
     /// A command without data, which waits for a slot and for the memory of its reply.
-    Admitting {
-        id: u16,
-        command: IoCommand,
-        cost: usize,
-    },
+    Admitting { id: u16, command: IoCommand, cost: usize },
     /// `bytes` of a command's data come next, and wait for a slot and for memory.
-    AdmittingData {
-        transfer: Transfer,
-        bytes: usize,
-    },
+    AdmittingData { transfer: Transfer, bytes: usize },
     /// They wait for the caller's buffer.
-    AwaitingBuffer {
-        transfer: Transfer,
-        bytes: usize,
-        slot: CommandId,
-    },
+    AwaitingBuffer { transfer: Transfer, bytes: usize, slot: CommandId },
     /// They are being read into the range `start..end` of the buffer; their digest follows.
-    Data {
-        transfer: Transfer,
-        start: usize,
-        end: usize,
-    },
+    Data { transfer: Transfer, start: usize, end: usize },
     /// A refused command, which is answered once its data is discarded.
-    Discarding {
-        left: usize,
-        id: u16,
-        status: Status,
-    },
+    Discarding { left: usize, id: u16, status: Status },
     /// Nothing more is read or answered.
     Over,
 }
@@ -75,11 +62,6 @@ enum Stepped {
 }
 
 impl IoQueue {
-    pub(crate) fn new() -> Self {
-        let (in_flight, transfers) = Default::default();
-        Self { receiving: Receiving::Header, in_flight, transfers, last_data: 0 }
-    }
-
     /// Returns the next event. Unless the path `is_open`, commands are refused without running.
     pub(crate) fn advance(
         &mut self,
@@ -91,6 +73,17 @@ impl IoQueue {
         loop {
             let stepped = match std::mem::replace(&mut self.receiving, Receiving::Over) {
                 Receiving::Header => self.header(input, replier, is_open)?,
+                Receiving::Admitting { id, command, cost }
+                    if self.reserve(cost, replier, &mut share) =>
+                {
+                    let id = self.in_flight.insert(id, cost);
+                    Stepped::Event(Receiving::Header, Event::Command { id, command })
+                }
+                Receiving::AdmittingData { transfer, bytes }
+                    if self.reserve(transfer.cost(), replier, &mut share) =>
+                {
+                    self.admit_data(transfer, bytes)
+                }
                 Receiving::Data { transfer, start, end } => {
                     self.data(input, replier, transfer, start..end)?
                 }
@@ -103,17 +96,18 @@ impl IoQueue {
                         Stepped::Next(Receiving::Header)
                     }
                 }
-                waiting => self.admit(waiting, replier, share.as_deref_mut()),
+                waiting => Stepped::Stuck(waiting),
             };
-            let (receiving, outcome) = match stepped {
-                Stepped::Next(receiving) => (receiving, None),
-                Stepped::Stuck(receiving) => (receiving, Some(None)),
-                Stepped::Event(receiving, event) => (receiving, Some(Some(event))),
+            let (receiving, event) = match stepped {
+                Stepped::Next(receiving) => {
+                    self.receiving = receiving;
+                    continue;
+                }
+                Stepped::Stuck(receiving) => (receiving, None),
+                Stepped::Event(receiving, event) => (receiving, Some(event)),
             };
             self.receiving = receiving;
-            if let Some(event) = outcome {
-                return Ok(event);
-            }
+            return Ok(event);
         }
     }
 
@@ -124,8 +118,8 @@ impl IoQueue {
 
     /// Whether another PDU may be read. Refusals hold no slot, so their number is bounded here.
     fn may_read(&self, replier: &Replier) -> bool {
-        let is_backed_up = self.in_flight.count() == 0
-            && self.in_flight.held(&replier.out) > CONNECTION_INPUT_BYTES;
+        let is_backed_up =
+            self.in_flight.count() == 0 && self.held(replier) > CONNECTION_INPUT_BYTES;
         !is_backed_up && self.in_flight.has_space(0, &replier.out)
     }
 
@@ -140,7 +134,7 @@ impl IoQueue {
         } else {
             None
         };
-        let Some(Layout { before, data }) = layout else {
+        let Some(Layout { before, data, digest }) = layout else {
             return Ok(Stepped::Stuck(Receiving::Header));
         };
         let header = input.waiting();
@@ -148,8 +142,7 @@ impl IoQueue {
             Receiving::AdmittingData { transfer: self.transfers.resume(header, data)?, bytes: data }
         } else {
             replier.fetched();
-            let command =
-                Command(*header[COMMON_BYTES..].first_chunk().expect("its length is checked"));
+            let command = Command::in_header(header);
             let checked = io_command::check(&command, data);
             let id = command.id();
             match checked.and_then(|action| is_open.then_some(action).ok_or(Status::INACCESSIBLE)) {
@@ -161,10 +154,7 @@ impl IoQueue {
                     self.transfers.begin(command, replier)?;
                     Receiving::Header
                 }
-                Err(status) => {
-                    let digest = if data > 0 { replier.digests().data_bytes() } else { 0 };
-                    Receiving::Discarding { left: data + digest, id, status }
-                }
+                Err(status) => Receiving::Discarding { left: data + digest, id, status },
             }
         };
         self.last_data = data;
@@ -176,50 +166,27 @@ impl IoQueue {
         Ok(Stepped::Next(next))
     }
 
-    fn admit(
-        &mut self,
-        waiting: Receiving,
-        replier: &Replier,
-        share: Option<&mut Share>,
-    ) -> Stepped {
-        let cost = match &waiting {
-            Receiving::Admitting { cost, .. } => *cost,
-            Receiving::AdmittingData { transfer, .. } if transfer.held.is_none() => {
-                BufferPool::capacity_of(transfer.command.length)
-            }
-            Receiving::AdmittingData { .. } => 0,
-            _ => return Stepped::Stuck(waiting),
-        };
+    /// Whether there is a slot, and `cost` bytes of memory, which are then charged to `share`.
+    fn reserve(&self, cost: usize, replier: &Replier, share: &mut Option<&mut Share>) -> bool {
         // A half-done transfer frees its memory only when this command is read past. So with
         // nothing else in flight, the command overdraws the shared memory rather than wait for it.
         let must_go_on = self.transfers.is_half_done() && self.in_flight.count() == 1;
         let must_go_on = must_go_on && !replier.out.has_remaining();
-        let share = share.and_then(|share| {
-            if must_go_on {
-                share.give_up();
-            }
-            (!must_go_on).then_some(share)
-        });
-        if !self.in_flight.reserve_space(cost, &replier.out, share) {
-            return Stepped::Stuck(waiting);
+        let mut share = share.as_deref_mut();
+        if let Some(share) = share.take_if(|_| must_go_on) {
+            share.give_up();
         }
-        match waiting {
-            Receiving::Admitting { id, command, .. } => {
-                let id = self.in_flight.insert(id, cost);
-                Stepped::Event(Receiving::Header, Event::Command { id, command })
-            }
-            Receiving::AdmittingData { transfer, bytes } if transfer.held.is_none() => {
-                let slot = self.in_flight.insert(transfer.command.id, cost);
-                let length = transfer.command.length;
-                let next = Receiving::AwaitingBuffer { transfer, bytes, slot };
-                Stepped::Event(next, Event::PayloadBuffer { length })
-            }
-            Receiving::AdmittingData { transfer, bytes } => {
-                let (start, end) = (transfer.filled, transfer.filled + bytes);
-                Stepped::Next(Receiving::Data { transfer, start, end })
-            }
-            _ => unreachable!("returned above"),
+        self.in_flight.reserve_space(cost, &replier.out, share)
+    }
+
+    fn admit_data(&mut self, transfer: Transfer, bytes: usize) -> Stepped {
+        if transfer.held.is_some() {
+            let (start, end) = (transfer.filled, transfer.filled + bytes);
+            return Stepped::Next(Receiving::Data { transfer, start, end });
         }
+        let slot = self.in_flight.insert(transfer.command.id, transfer.cost());
+        let event = Event::PayloadBuffer { length: transfer.command.length };
+        Stepped::Event(Receiving::AwaitingBuffer { transfer, bytes, slot }, event)
     }
 
     pub(crate) fn payload_buffer(&mut self, buffer: AlignedBuf) {
@@ -248,9 +215,7 @@ impl IoQueue {
         let Some(digest) = digest else {
             return Ok(Stepped::Stuck(Receiving::Data { transfer, start, end }));
         };
-        if digest_bytes > 0 && digest != crc32c::crc32c(&buffer[start..end]).to_le_bytes() {
-            return Err(SessionError::DataDigest);
-        }
+        check_digest(&buffer[start..end], digest)?;
         if end < transfer.command.length {
             self.transfers.pause(transfer);
             return Ok(Stepped::Next(Receiving::Header));
@@ -329,5 +294,90 @@ impl IoQueue {
 
     pub(crate) fn is_over(&self) -> bool {
         matches!(self.receiving, Receiving::Over)
+    }
+}
+
+/// The tag of every R2T.
+const TAG: u16 = 0;
+
+/// A command and as much of its data as has come.
+struct Transfer {
+    command: Incoming,
+    /// Its slot and its memory, from its first data on.
+    held: Option<(CommandId, AlignedBuf)>,
+    /// Bytes that have come.
+    filled: usize,
+}
+
+impl Transfer {
+    fn new(command: Incoming) -> Self {
+        Self { command, held: None, filled: 0 }
+    }
+
+    /// Bytes of memory that it has yet to get.
+    fn cost(&self) -> usize {
+        if self.held.is_some() { 0 } else { BufferPool::capacity_of(self.command.length) }
+    }
+}
+
+/// Commands whose data the target asks for (R2T), until all of it has come (H2CData). The one whose
+/// PDU is being read is in [`Receiving`] instead.
+///
+/// The data that would free memory may lie behind any other command. So a transfer takes memory
+/// only when its data begins to arrive, and one is asked for at a time: hosts that sent several in
+/// turn could each hold some of the shared memory, and wait for the rest.
+#[derive(Default)]
+struct Transfers {
+    asked: Option<Transfer>,
+    waiting: VecDeque<Incoming>,
+}
+
+impl Transfers {
+    /// Asks for a command's data, now or when an earlier transfer has ended.
+    fn begin(&mut self, command: Incoming, replier: &mut Replier) -> Result<(), SessionError> {
+        if self.waiting.len() >= usize::from(NVME_QUEUE_ENTRIES_MAX) {
+            return Err(SessionError::Sequence("more commands than the queue has entries"));
+        }
+        self.waiting.push_back(command);
+        self.ask_next(replier);
+        Ok(())
+    }
+
+    /// Asks for the data of the command that has waited longest, unless another one's is due.
+    fn ask_next(&mut self, replier: &mut Replier) {
+        if self.asked.is_none()
+            && let Some(command) = self.waiting.pop_front()
+        {
+            replier.ready_to_transfer(command.id, TAG, command.length);
+            self.asked = Some(Transfer::new(command));
+        }
+    }
+
+    /// Whether a transfer holds memory, and waits for more of its data.
+    fn is_half_done(&self) -> bool {
+        self.asked.as_ref().is_some_and(|transfer| transfer.held.is_some())
+    }
+
+    /// Takes out the transfer that an H2CData PDU with `data` bytes continues.
+    fn resume(&mut self, header: &[u8], data: usize) -> Result<Transfer, SessionError> {
+        let transfer = self.asked.take().filter(|_| u16_at(header, 10) == TAG);
+        let transfer = transfer.ok_or(SessionError::HeaderField { offset: 10 })?;
+        if transfer.command.id != u16_at(header, 8) {
+            return Err(SessionError::HeaderField { offset: 8 });
+        }
+        if data == 0 || u32_at(header, 16) as usize != data {
+            return Err(SessionError::HeaderField { offset: 16 });
+        }
+        let is_next = u32_at(header, 12) as usize == transfer.filled;
+        if !is_next || transfer.filled + data > transfer.command.length {
+            return Err(SessionError::DataOutOfRange);
+        }
+        Ok(transfer)
+    }
+
+    /// Keeps a transfer until its next PDU.
+    fn pause(&mut self, transfer: Transfer) {
+        let before = self.asked.replace(transfer);
+        assert!(before.is_none(), "a capsule has all of its data");
     }
 }

@@ -21,7 +21,6 @@ pub mod names;
 mod reply;
 mod session;
 mod status;
-mod transfer;
 pub mod wire;
 
 pub use connect::{Connect, ConnectError};

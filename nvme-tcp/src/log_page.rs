@@ -19,13 +19,14 @@ pub(crate) mod id {
 pub(crate) const ANA_STATE_AT: usize = 32;
 
 /// How a host may use a path (asymmetric namespace access).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AnaState {
     /// In preference to others.
     Optimized = 1,
     /// If there is no better one.
     NonOptimized = 2,
     /// Not at all.
+    #[default]
     Inaccessible = 3,
 }
 

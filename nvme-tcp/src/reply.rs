@@ -10,8 +10,6 @@ use bytes::BufMut;
 use crate::status::Status;
 use crate::wire::{Digests, Framing, IC_BYTES, SHORT_HEADER_BYTES, flag, pdu, set};
 
-const PLAIN: Framing = Framing { digests: Digests { header: false, data: false }, alignment: 4 };
-
 /// Encodes a queue's replies as its host has negotiated, and keeps them until they are sent.
 pub(crate) struct Replier {
     pub(crate) out: ReplyQueue,
@@ -23,7 +21,12 @@ pub(crate) struct Replier {
 
 impl Replier {
     pub(crate) fn new() -> Self {
-        Self { out: ReplyQueue::unreserved(), framing: PLAIN, queue: 0, flow: Some((u16::MAX, 0)) }
+        Self {
+            out: ReplyQueue::unreserved(),
+            framing: Framing::PLAIN,
+            queue: 0,
+            flow: Some((u16::MAX, 0)),
+        }
     }
 
     pub(crate) fn digests(&self) -> Digests {
@@ -35,7 +38,7 @@ impl Replier {
         let mut specific = [0; IC_BYTES - 8];
         specific[3] = framing.digests.bits();
         set(&mut specific, 4, &(TRANSFER_BYTES_MAX as u32).to_le_bytes());
-        self.out.put(|out| PLAIN.put_header(out, (pdu::IC_RESP, 0), &specific, 0));
+        self.out.put(|out| Framing::PLAIN.put_header(out, (pdu::IC_RESP, 0), &specific, 0));
         self.framing = framing;
     }
 

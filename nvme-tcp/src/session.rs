@@ -19,8 +19,8 @@ use crate::limits::NVME_CONNECTION_OWN_BYTES;
 use crate::reply::Replier;
 use crate::status::{Answer, Status};
 use crate::wire::{
-    COMMON_BYTES, Command, Digests, Framing, IC_BYTES, Layout, fabrics, next_header, pdu, u16_at,
-    u32_at,
+    COMMON_BYTES, Command, Digests, Framing, IC_BYTES, Layout, check_digest, fabrics, next_header,
+    pdu, u16_at, u32_at,
 };
 
 /// The input of a queue that has run no I/O: Connect, with the longest header that a PDU can name.
@@ -60,7 +60,7 @@ impl Phase {
     fn of_queue(queue: u16) -> Self {
         match queue {
             0 => Self::Admin { discarding: 0 },
-            _ => Self::Io(Box::new(IoQueue::new())),
+            _ => Self::Io(Box::default()),
         }
     }
 }
@@ -146,9 +146,9 @@ impl Session {
                 let digests = self.replier.digests();
                 let next =
                     if *discarding == 0 { next_command(&self.input, digests)? } else { None };
-                let Some((command, Layout { before, data })) = next else { return Ok(None) };
-                self.input.skip(before);
-                *discarding = if data > 0 { data + digests.data_bytes() } else { 0 };
+                let Some((command, layout)) = next else { return Ok(None) };
+                self.input.skip(layout.before);
+                *discarding = layout.data + layout.digest;
                 self.replier.fetched();
                 Ok(Some(Event::Admin(command)))
             }
@@ -195,7 +195,7 @@ impl Session {
             self.phase = Phase::Closing;
             return Ok(None);
         }
-        let Some(data) = take_capsule(&mut self.input, layout, digests)? else { return Ok(None) };
+        let Some(data) = take_capsule(&mut self.input, layout)? else { return Ok(None) };
         let decoded = Connect::decode(&command, data);
         self.phase = Phase::Connecting(command);
         if let Err(error) = decoded {
@@ -255,7 +255,7 @@ impl Session {
         if layout.data > connect::DATA_BYTES {
             return Err(SessionError::Sequence("data before the authentication"));
         }
-        let Some(data) = take_capsule(&mut self.input, layout, digests)? else { return Ok(None) };
+        let Some(data) = take_capsule(&mut self.input, layout)? else { return Ok(None) };
         let (answer, progress) = exchange.take(&command, data);
         if progress == Some(Progress::Done) {
             self.phase = Phase::of_queue(*queue);
@@ -364,18 +364,11 @@ impl Session {
 }
 
 /// Takes the PDU at the front of `input` once all of it is there, and returns its data.
-fn take_capsule(
-    input: &mut Input,
-    Layout { before, data }: Layout,
-    digests: Digests,
-) -> Result<Option<&[u8]>, SessionError> {
-    let digest_bytes = if data > 0 { digests.data_bytes() } else { 0 };
-    let Some(pdu) = input.take_slice(before + data + digest_bytes) else { return Ok(None) };
+fn take_capsule(input: &mut Input, layout: Layout) -> Result<Option<&[u8]>, SessionError> {
+    let Layout { before, data, digest } = layout;
+    let Some(pdu) = input.take_slice(before + data + digest) else { return Ok(None) };
     let (data, digest) = pdu[before..].split_at(data);
-    match digest.is_empty() || digest == crc32c::crc32c(data).to_le_bytes() {
-        true => Ok(Some(data)),
-        false => Err(SessionError::DataDigest),
-    }
+    check_digest(data, digest).map(|()| Some(data))
 }
 
 /// Like [`next_header`], where no data was asked for.
@@ -384,10 +377,8 @@ fn next_command(
     digests: Digests,
 ) -> Result<Option<(Command, Layout)>, SessionError> {
     let Some(layout) = next_header(input.waiting(), digests)? else { return Ok(None) };
-    match input.waiting().split_at(COMMON_BYTES) {
-        ([pdu::COMMAND, ..], rest) => {
-            Ok(Some((Command(*rest.first_chunk().expect("its length is checked")), layout)))
-        }
+    match input.waiting() {
+        header @ [pdu::COMMAND, ..] => Ok(Some((Command::in_header(header), layout))),
         _ => Err(SessionError::Sequence("data that was not asked for")),
     }
 }

@@ -136,6 +136,10 @@ pub(crate) struct Framing {
 }
 
 impl Framing {
+    /// Without digests and padding, as before anything is negotiated.
+    pub(crate) const PLAIN: Self =
+        Self { digests: Digests { header: false, data: false }, alignment: 4 };
+
     /// Writes a PDU up to its `data` bytes. `specific` is the header behind the common part.
     pub(crate) fn put_header(
         self,
@@ -169,6 +173,8 @@ pub(crate) struct Layout {
     /// Bytes before the data: the header, its digest and padding.
     pub(crate) before: usize,
     pub(crate) data: usize,
+    /// Bytes of the digest behind the data. A PDU without data has none.
+    pub(crate) digest: usize,
 }
 
 impl Layout {
@@ -195,7 +201,7 @@ impl Layout {
             return Err(SessionError::HeaderDigest);
         }
         if total == digested {
-            return Ok(Some(Self { before: digested, data: 0 }));
+            return Ok(Some(Self { before: digested, data: 0, digest: 0 }));
         }
         if (flags & flag::DATA_DIGEST != 0) != digests.data {
             return field(1);
@@ -203,12 +209,13 @@ impl Layout {
         if offset < digested {
             return field(3);
         }
-        match total.checked_sub(offset + digests.data_bytes()) {
+        let (before, digest) = (offset, digests.data_bytes());
+        match total.checked_sub(before + digest) {
             None | Some(0) => field(4),
             Some(data) if data > TRANSFER_BYTES_MAX => {
                 Err(SessionError::TooMuchData { bytes: data })
             }
-            Some(data) => Ok((bytes.len() >= offset).then_some(Self { before: offset, data })),
+            Some(data) => Ok((bytes.len() >= before).then_some(Self { before, data, digest })),
         }
     }
 }
@@ -229,11 +236,22 @@ pub(crate) fn next_header(bytes: &[u8], digests: Digests) -> Result<Option<Layou
     }
 }
 
+/// Checks `data` against the `digest` behind it, which is empty if the connection has none.
+pub(crate) fn check_digest(data: &[u8], digest: &[u8]) -> Result<(), SessionError> {
+    let is_right = digest.is_empty() || digest == crc32c::crc32c(data).to_le_bytes();
+    is_right.ok_or(SessionError::DataDigest)
+}
+
 /// A submission queue entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Command(pub [u8; COMMAND_BYTES]);
 
 impl Command {
+    /// The one in a command PDU whose header [`next_header`] has checked.
+    pub(crate) fn in_header(header: &[u8]) -> Self {
+        Self(*header[COMMON_BYTES..].first_chunk().expect("its length is checked"))
+    }
+
     pub(crate) fn opcode(&self) -> u8 {
         self.0[0]
     }
