@@ -19,7 +19,7 @@ pub struct AlignedBuf {
     /// Present until drop.
     memory: Option<Memory>,
     len: usize,
-    home: Option<Arc<Shelves>>,
+    home: Option<BufferPool>,
 }
 
 /// Whole blocks of a write: shared, immutable, block-aligned.
@@ -86,15 +86,6 @@ impl AlignedBuf {
         let mut buffer = Self::zeroed(bytes.len());
         buffer.copy_from_slice(bytes);
         buffer
-    }
-
-    /// Bytes in use.
-    pub fn len(&self) -> usize {
-        self.len
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.len == 0
     }
 
     /// Bytes that fit.
@@ -223,11 +214,21 @@ impl Shelf {
     }
 }
 
-struct Shelves {
-    shelves: Mutex<Vec<Shelf>>,
+/// A pool of buffers in a few sizes; one per shard. Idle memory is bounded by
+/// [`BUFFER_SIZE_CLASSES`]; what is in use is bounded by admission.
+#[derive(Clone)]
+pub struct BufferPool {
+    shelves: Arc<Mutex<Vec<Shelf>>>,
 }
 
-impl Shelves {
+impl Default for BufferPool {
+    fn default() -> Self {
+        let shelves = BUFFER_SIZE_CLASSES.into_iter().map(Shelf::new);
+        Self { shelves: Arc::new(Mutex::new(shelves.collect())) }
+    }
+}
+
+impl BufferPool {
     fn lock(&self) -> MutexGuard<'_, Vec<Shelf>> {
         self.shelves.lock().expect("no panic under this lock")
     }
@@ -237,23 +238,7 @@ impl Shelves {
         let shelf = shelves.iter_mut().find(|shelf| shelf.size == memory.capacity);
         shelf.expect("it came from there").put(memory);
     }
-}
 
-/// A pool of buffers in a few sizes; one per shard. Idle memory is bounded by
-/// [`BUFFER_SIZE_CLASSES`]; what is in use is bounded by admission.
-#[derive(Clone)]
-pub struct BufferPool {
-    shelves: Arc<Shelves>,
-}
-
-impl Default for BufferPool {
-    fn default() -> Self {
-        let shelves = BUFFER_SIZE_CLASSES.into_iter().map(Shelf::new);
-        Self { shelves: Arc::new(Shelves { shelves: Mutex::new(shelves.collect()) }) }
-    }
-}
-
-impl BufferPool {
     /// Bytes of memory that a buffer of `len` bytes takes.
     pub fn capacity_of(len: usize) -> usize {
         let class = BUFFER_SIZE_CLASSES.iter().map(|&(size, _)| size).find(|&size| size >= len);
@@ -262,17 +247,16 @@ impl BufferPool {
 
     /// A buffer of `len` bytes with undefined (but initialised) contents.
     pub fn get(&self, len: usize) -> AlignedBuf {
-        let memory =
-            self.shelves.lock().iter_mut().find(|shelf| shelf.size >= len).map(Shelf::take);
+        let memory = self.lock().iter_mut().find(|shelf| shelf.size >= len).map(Shelf::take);
         match memory {
-            Some(_) => AlignedBuf { memory, len, home: Some(self.shelves.clone()) },
+            Some(_) => AlignedBuf { memory, len, home: Some(self.clone()) },
             None => AlignedBuf::zeroed(len),
         }
     }
 
     /// How many pooled buffers have been allocated. Steady work adds none.
     pub fn made(&self) -> u64 {
-        self.shelves.lock().iter().map(|shelf| shelf.made).sum()
+        self.lock().iter().map(|shelf| shelf.made).sum()
     }
 }
 
@@ -311,7 +295,7 @@ mod tests {
     #[test]
     fn idle_slabs_are_freed_above_the_limit() {
         let pool = BufferPool::default();
-        let idle = || pool.shelves.lock()[0].free.len();
+        let idle = || pool.lock()[0].free.len();
         let (_, idle_max) = BUFFER_SIZE_CLASSES[0];
         let count = 3 * idle_max;
         let mut buffers: Vec<_> = (0..count).map(|_| Some(pool.get(BLOCK_SIZE))).collect();

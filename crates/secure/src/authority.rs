@@ -7,16 +7,18 @@ use std::time::Duration;
 use ballast_block::ClusterId;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType,
+    SignatureAlgorithm,
 };
-use rustls::pki_types::DnsName;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateSigningRequestDer, DnsName};
 use webpki::EndEntityCert;
 use zeroize::Zeroizing;
 
 use crate::certificates::parse;
-use crate::files::{self, CertificateError, Files, TRUST};
+use crate::files::{self, AUTHORITY_KEY, CertificateError, Files, TRUST};
 use crate::identity::{Identity, Role, cluster_uri, split_uri};
-use crate::request::PublicKey;
+use crate::limits::REQUEST_BYTES_MAX;
 
 const DAY: u64 = 24 * 3600;
 
@@ -36,7 +38,7 @@ pub struct Key(Zeroizing<KeyPair>);
 impl Key {
     /// A new one for ECDSA with P-256, which every TLS library knows.
     pub fn generate() -> Result<Self, CertificateError> {
-        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(not_made)?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(not_made)?;
         Ok(Self(Zeroizing::new(key)))
     }
 
@@ -85,10 +87,14 @@ impl Authority {
 
     /// The one that [`Self::write`] has left in a folder.
     pub fn read(folder: &Path) -> Result<Self, CertificateError> {
-        let (certificate, key) = files::read_authority(folder)?;
+        let no_authority = || CertificateError::NoAuthority(folder.to_owned());
+        if folder.join(AUTHORITY_KEY).try_exists().is_ok_and(|exists| !exists) {
+            return Err(no_authority());
+        }
+        let certificate = files::read(folder, TRUST)?.to_vec();
+        let key = files::read(folder, AUTHORITY_KEY)?;
         parse(&certificate, TRUST)?;
-        Self::from_pem(certificate, &key)
-            .ok_or_else(|| CertificateError::NoAuthority(folder.to_owned()))
+        Self::from_pem(certificate, &key).ok_or_else(no_authority)
     }
 
     /// From the texts of its two files; `None` if they are no CA's.
@@ -112,7 +118,12 @@ impl Authority {
 
     /// Writes it to a folder that has no CA.
     pub fn write(&self, folder: &Path) -> Result<(), CertificateError> {
-        files::write_authority(folder, &self.certificate, &self.key.pem())
+        if [TRUST, AUTHORITY_KEY].iter().any(|name| folder.join(name).exists()) {
+            return Err(CertificateError::AuthorityExists(folder.to_owned()));
+        }
+        files::make_folder(folder)?;
+        files::replace(folder, AUTHORITY_KEY, &self.key.pem())?;
+        files::replace(folder, TRUST, &self.certificate)
     }
 
     pub fn cluster(&self) -> ClusterId {
@@ -192,6 +203,38 @@ fn address(text: &str) -> Result<SanType, CertificateError> {
     }
     DnsName::try_from(text).map_err(|_| CertificateError::Address(text.to_owned()))?;
     text.try_into().map(SanType::DnsName).map_err(not_made)
+}
+
+/// Bytes of an uncompressed point on P-256.
+const POINT_BYTES: usize = 65;
+
+/// The public key in a signing request (PKCS #10). Nothing else that a request says counts: the
+/// issuer chooses the names.
+struct PublicKey([u8; POINT_BYTES]);
+
+impl PublicKey {
+    /// `None` unless `request` is PEM, and has such a key. Does not check its signature.
+    ///
+    /// All these keys begin with the same bytes, so finding one needs no parser. A sender that
+    /// hides a second key in its request gets no more than by asking for that one.
+    fn in_request(request: &[u8]) -> Option<Self> {
+        let request = Some(request).filter(|request| request.len() <= REQUEST_BYTES_MAX)?;
+        let request = CertificateSigningRequestDer::from_pem_slice(request).ok()?;
+        let any = Self([0; POINT_BYTES]).subject_public_key_info();
+        let beginning = &any[..any.len() - POINT_BYTES];
+        let point = request.windows(any.len()).find_map(|window| window.strip_prefix(beginning))?;
+        point.try_into().ok().map(Self)
+    }
+}
+
+impl PublicKeyData for PublicKey {
+    fn der_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &PKCS_ECDSA_P256_SHA256
+    }
 }
 
 #[cfg(test)]

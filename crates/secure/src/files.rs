@@ -19,7 +19,7 @@ use crate::limits::FILE_BYTES_MAX;
 pub(crate) const TRUST: &str = "ca.pem";
 pub(crate) const CHAIN: &str = "cert.pem";
 pub(crate) const KEY: &str = "key.pem";
-const AUTHORITY_KEY: &str = "ca-key.pem";
+pub(crate) const AUTHORITY_KEY: &str = "ca-key.pem";
 
 /// The names under which QEMU and libnbd look for the same files.
 const LINKS: [(&str, &str); 3] =
@@ -134,29 +134,6 @@ impl Files {
     }
 }
 
-/// A CA's certificate and its key.
-pub(crate) fn read_authority(
-    folder: &Path,
-) -> Result<(Vec<u8>, Zeroizing<Vec<u8>>), CertificateError> {
-    if folder.join(AUTHORITY_KEY).try_exists().is_ok_and(|exists| !exists) {
-        return Err(CertificateError::NoAuthority(folder.to_owned()));
-    }
-    Ok((read(folder, TRUST)?.to_vec(), read(folder, AUTHORITY_KEY)?))
-}
-
-pub(crate) fn write_authority(
-    folder: &Path,
-    certificate: &[u8],
-    key: &[u8],
-) -> Result<(), CertificateError> {
-    if [TRUST, AUTHORITY_KEY].iter().any(|name| folder.join(name).exists()) {
-        return Err(CertificateError::AuthorityExists(folder.to_owned()));
-    }
-    make_folder(folder)?;
-    replace(folder, AUTHORITY_KEY, key)?;
-    replace(folder, TRUST, certificate)
-}
-
 fn failed(
     action: &'static str,
     folder: &Path,
@@ -166,11 +143,11 @@ fn failed(
     move |error| CertificateError::File { action, path, problem: error.to_string() }
 }
 
-fn make_folder(folder: &Path) -> Result<(), CertificateError> {
+pub(crate) fn make_folder(folder: &Path) -> Result<(), CertificateError> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed("make", folder, ""))
 }
 
-fn read(folder: &Path, name: &str) -> Result<Zeroizing<Vec<u8>>, CertificateError> {
+pub(crate) fn read(folder: &Path, name: &str) -> Result<Zeroizing<Vec<u8>>, CertificateError> {
     let path = folder.join(name);
     let mut text = read_secret(&path).map_err(failed("read", folder, name))?;
     if text.starts_with("\u{feff}".as_bytes()) {
@@ -193,7 +170,7 @@ pub(crate) fn read_secret(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
 }
 
 /// A reader sees the old text or the new one, also after a power loss.
-fn replace(folder: &Path, name: &str, text: &[u8]) -> Result<(), CertificateError> {
+pub(crate) fn replace(folder: &Path, name: &str, text: &[u8]) -> Result<(), CertificateError> {
     let draft = folder.join(format!(".{name}.new"));
     let write = || {
         // One that an interrupted run has left may be readable for others.

@@ -12,7 +12,6 @@ mod files;
 mod identity;
 mod lease_secrets;
 pub mod limits;
-mod request;
 mod stream;
 mod verifier;
 
