@@ -48,7 +48,7 @@ impl Group {
     /// members whose shards are `linked` count instead.
     pub fn is_followed(&self, linked: impl Fn(NodeShard) -> bool) -> bool {
         if !self.is_asleep() {
-            return self.gate().was_followed(FOLLOWED_WITHIN);
+            return self.had_quorum_within(FOLLOWED_WITHIN);
         }
         self.leading_term().is_some() && self.has_majority(linked)
     }

@@ -191,14 +191,12 @@ impl Group {
         let spread = spread.mul_f64((env.random_u64() % 1000) as f64 / 1000.0);
         let quiet = settings.election_max + spread;
         let quiet_until = if fresh { start } else { start.after(quiet) };
-        let gate =
-            ReadGate::new(env.clone(), raft.clone(), replica.clone(), acks.clone(), &settings);
         let inner = Inner {
             env,
             raft,
             replica,
             settings,
-            gate,
+            gate: ReadGate::default(),
             acks,
             applied,
             controlled,
@@ -233,10 +231,6 @@ impl Group {
 
     pub fn replica(&self) -> &Replica {
         &self.inner.replica
-    }
-
-    pub fn gate(&self) -> &ReadGate {
-        &self.inner.gate
     }
 
     pub(crate) fn acks(&self) -> &Acks {
@@ -440,7 +434,7 @@ impl Group {
     /// Hands leadership to another member. Shuts the read gate for the rest of the term first.
     pub async fn transfer(&self, to: ReplicaId) -> Result<(), ProposeError> {
         let term = self.leading_term().ok_or(ProposeError::NotLeader { hint: None })?;
-        self.inner.gate.shut(term);
+        self.shut_gate(term);
         self.inner.raft.trigger().transfer_leader(to.0).await.map_err(|_| ProposeError::Stopped)
     }
 

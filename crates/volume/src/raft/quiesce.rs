@@ -51,14 +51,14 @@ impl Group {
     pub async fn wake_and_pass_gate(&self) -> Result<u64, GateShut> {
         self.inner.used.set(self.inner.env.now());
         self.wake();
-        self.gate().pass().await
+        self.pass_gate().await
     }
 
     /// Like [`Self::wake_and_pass_gate`], but also confirms leadership as the read mode requires.
     /// Call it before reporting the volume's state to a host.
     pub async fn confirm_leadership(&self) -> Result<(), GateShut> {
         let term = self.wake_and_pass_gate().await?;
-        self.gate().confirm(term).await
+        self.confirm_term(term).await
     }
 
     /// Wakes the group for a proposal. A leader that slept waits for a quorum first: its lease has
@@ -67,7 +67,7 @@ impl Group {
         self.inner.used.set(self.inner.env.now());
         if self.wake() && self.leading_term().is_some() {
             // If this fails, the proposal reports the error.
-            let _ = Box::pin(self.gate().pass()).await;
+            let _ = Box::pin(self.pass_gate()).await;
         }
     }
 

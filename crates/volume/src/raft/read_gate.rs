@@ -14,17 +14,14 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use ballast_env::Env;
-use ballast_env::clock::Instant;
+use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
-use ballast_raft_store::replica::Replica;
 use ballast_raft_store::types::{Member, TypeConfig, term_of};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{RaftMetrics, ServerState};
 use thiserror::Error;
 
-use super::acks::Acks;
-use super::{GroupRaft, RaftSettings};
+use super::Group;
 
 /// How the leader confirms its leadership for a host's read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,13 +50,8 @@ pub struct GateShut {
     pub hint: Option<Member>,
 }
 
-pub struct ReadGate {
-    env: Env,
-    raft: GroupRaft,
-    replica: Replica,
-    acks: Acks,
-    lease: Duration,
-    reads: Reads,
+#[derive(Default)]
+pub(super) struct ReadGate {
     /// When heartbeats were last triggered to confirm a majority.
     asked: Cell<Instant>,
     /// The last term in which a leadership transfer was started.
@@ -109,74 +101,68 @@ fn other_leader(metrics: &RaftMetrics<TypeConfig>) -> Option<Member> {
     metrics.membership_config.membership().get_node(&leader).copied()
 }
 
-impl ReadGate {
-    pub(super) fn new(
-        env: Env,
-        raft: GroupRaft,
-        replica: Replica,
-        acks: Acks,
-        settings: &RaftSettings,
-    ) -> Self {
-        let (lease, reads) = (settings.election_max, settings.reads);
-        let (asked, shut_in) = Default::default();
-        Self { env, raft, replica, acks, lease, reads, asked, shut_in }
+impl Group {
+    pub(super) fn shut_gate(&self, term: u64) {
+        self.inner.gate.shut_in.update(|before| before.max(Some(term)));
     }
 
-    pub fn shut(&self, term: u64) {
-        self.shut_in.set(self.shut_in.get().max(Some(term)));
+    fn lease(&self) -> Duration {
+        self.settings().election_max
     }
 
-    fn state(&self) -> GateState {
-        let metrics = self.raft.metrics();
+    fn gate_state(&self) -> GateState {
+        let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         let Some(term) = leading_term(&metrics) else {
             return GateState::NotLeader(other_leader(&metrics));
         };
-        if self.env.is_planted(PlantedBug::SkippedReadGate) {
+        if self.env().is_planted(PlantedBug::SkippedReadGate) {
             return GateState::Open(term);
         }
-        let now = self.env.now();
+        let now = self.env().now();
         let configs = metrics.membership_config.membership().get_joint_config();
         // A replica that was elected to commit its own removal hands over without telling the gate.
         if !configs.iter().any(|voters| voters.contains(&metrics.id)) {
             return GateState::NotLeader(None);
         }
-        let followed = self.acks.quorum(self.replica.id(), term, configs, now);
-        let applied_term = self.replica.applied().map(|id| term_of(&id));
-        Leading { term, shut_in: self.shut_in.get(), applied_term, followed }.gate(now, self.lease)
+        let followed = self.acks().quorum(self.replica().id(), term, configs, now);
+        let applied_term = self.replica().applied().map(|id| term_of(&id));
+        let leading =
+            Leading { term, shut_in: self.inner.gate.shut_in.get(), applied_term, followed };
+        leading.gate(now, self.lease())
     }
 
     /// Whether a majority acknowledged this replica as leader no longer than `within` ago.
-    pub fn was_followed(&self, within: Duration) -> bool {
-        let metrics = self.raft.metrics();
+    pub(super) fn had_quorum_within(&self, within: Duration) -> bool {
+        let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         let Some(term) = leading_term(&metrics) else { return false };
         let (configs, now) =
-            (metrics.membership_config.membership().get_joint_config(), self.env.now());
-        let followed = self.acks.quorum(self.replica.id(), term, configs, now);
+            (metrics.membership_config.membership().get_joint_config(), self.env().now());
+        let followed = self.acks().quorum(self.replica().id(), term, configs, now);
         followed.is_some_and(|at| now < at.after(within))
     }
 
-    pub fn is_open(&self) -> bool {
-        matches!(self.state(), GateState::Open(_))
+    pub(crate) fn is_gate_open(&self) -> bool {
+        matches!(self.gate_state(), GateState::Open(_))
     }
 
     /// Returns the term once the gate is open; waits at most a lease for it.
     ///
     /// # Errors
     /// [`GateShut`] when another replica leads, or this one can't reach a quorum.
-    pub async fn pass(&self) -> Result<u64, GateShut> {
-        let start = self.env.now();
+    pub(super) async fn pass_gate(&self) -> Result<u64, GateShut> {
+        let start = self.env().now();
         loop {
-            match self.state() {
+            match self.gate_state() {
                 GateState::Open(term) => return Ok(term),
                 GateState::NotLeader(hint) => return Err(GateShut { hint }),
                 GateState::Closed => {}
             }
-            if self.env.now().since(start) > self.lease {
+            if self.env().now().since(start) > self.lease() {
                 return Err(GateShut { hint: None });
             }
-            self.env.sleep(RECHECK).await;
+            self.env().sleep(RECHECK).await;
         }
     }
 
@@ -184,24 +170,22 @@ impl ReadGate {
     /// until a majority has acknowledged a request of `term` that was sent after this call. Every
     /// write that any leader acknowledged earlier is then applied here.
     /// Fails after one lease period at most.
-    pub async fn confirm(&self, term: u64) -> Result<(), GateShut> {
-        if self.reads == Reads::Lease || self.env.is_planted(PlantedBug::SkippedReadGate) {
+    pub(crate) async fn confirm_term(&self, term: u64) -> Result<(), GateShut> {
+        if self.settings().reads == Reads::Lease
+            || self.env().is_planted(PlantedBug::SkippedReadGate)
+        {
             return Ok(());
         }
-        let start = self.env.now();
-        while self.env.now().since(start) <= self.lease {
-            let next = self.acks.next();
+        let start = self.env().now();
+        while self.env().now().since(start) <= self.lease() {
+            let next = self.acks().next();
             let followed = self.followed_since(term)?;
             // A request with the same timestamp may have been sent before the read arrived.
             if followed.is_some_and(|at| at > start) {
                 return Ok(());
             }
             self.ask_majority(followed).await;
-            tokio::select! {
-                biased;
-                () = next => {}
-                () = self.env.sleep(ROUND_MAX) => {}
-            }
+            timeout(self.env(), ROUND_MAX, next).await;
         }
         Err(GateShut { hint: None })
     }
@@ -209,23 +193,23 @@ impl ReadGate {
     /// The latest time at which a majority certainly followed this replica, which always counts
     /// itself.
     fn followed_since(&self, term: u64) -> Result<Option<Instant>, GateShut> {
-        let metrics = self.raft.metrics();
+        let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         if leading_term(&metrics) != Some(term) {
             return Err(GateShut { hint: other_leader(&metrics) });
         }
         let configs = metrics.membership_config.membership().get_joint_config();
-        Ok(self.acks.quorum(self.replica.id(), term, configs, Instant(u64::MAX)))
+        Ok(self.acks().quorum(self.replica().id(), term, configs, Instant(u64::MAX)))
     }
 
     /// Triggers heartbeats, unless the previous ones are recent and still unanswered. Reads that
     /// arrive meanwhile share the next ones.
     async fn ask_majority(&self, followed: Option<Instant>) {
-        let (now, asked) = (self.env.now(), self.asked.get());
+        let (now, asked) = (self.env().now(), self.inner.gate.asked.get());
         if followed >= Some(asked) || now.since(asked) >= ROUND_MAX {
-            self.asked.set(now);
+            self.inner.gate.asked.set(now);
             // If the group has stopped, the caller sees that in its metrics.
-            let _ = self.raft.trigger().heartbeat().await;
+            let _ = self.raft().trigger().heartbeat().await;
         }
     }
 }

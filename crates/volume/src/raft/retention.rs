@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use ballast_env::clock::timeout;
 use ballast_raft_store::types::{LogId, TypeConfig};
 use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
@@ -42,21 +43,12 @@ impl Group {
             return false;
         }
         let covered = async {
-            loop {
-                if is_covered(&metrics.borrow_watched()) {
-                    return true;
-                }
-                if metrics.changed().await.is_err() {
-                    return false;
-                }
+            while !is_covered(&metrics.borrow_watched()) {
+                metrics.changed().await.ok()?;
             }
+            Some(())
         };
-        let covered = tokio::select! {
-            biased;
-            covered = covered => covered,
-            () = self.env().sleep(SNAPSHOT_WAIT_MAX) => false,
-        };
-        if !covered {
+        if timeout(self.env(), SNAPSHOT_WAIT_MAX, covered).await.flatten().is_none() {
             return false;
         }
         self.inner.acks.want_gone(target.index);

@@ -150,7 +150,7 @@ impl VolumeContext {
         let group = &self.group;
         let term = group.wake_and_pass_gate().await?;
         if group.settings().reads != Reads::Auto || !self.is_sole_local_writer(origin) {
-            Box::pin(group.gate().confirm(term)).await?;
+            Box::pin(group.confirm_term(term)).await?;
         }
         if self.awaits_end_of_leases(term) {
             return Err(ExecuteError::NotLeader { hint: None });

@@ -519,6 +519,14 @@ fn unknown_content() -> DecodeStateError {
     DecodeStateError("unknown content: upgrade this node".into())
 }
 
+/// Decodes a part of a stored state. One that is absent has its default.
+fn part_of_state<S, T: Default>(
+    stored: &Option<S>,
+    decode: fn(&S) -> Option<T>,
+) -> Result<T, DecodeStateError> {
+    stored.as_ref().map_or(Some(T::default()), decode).ok_or_else(unknown_content)
+}
+
 impl Machine for VolumeState {
     fn decide(&mut self, command: &Command) -> Decision {
         let key = self.check_key(command);
@@ -600,18 +608,9 @@ impl Machine for VolumeState {
                  upgrade it"
             )));
         }
-        let content = match &state.content {
-            None => ContentRecord::default(),
-            Some(content) => ContentRecord::from_state(content).ok_or_else(unknown_content)?,
-        };
-        self.snapshots = match &state.snapshots {
-            None => Snapshots::default(),
-            Some(snapshots) => Snapshots::from_state(snapshots).ok_or_else(unknown_content)?,
-        };
-        self.rewrites = match &state.rewrites {
-            None => Rewrites::default(),
-            Some(rewrites) => Rewrites::from_state(rewrites).ok_or_else(unknown_content)?,
-        };
+        let content = part_of_state(&state.content, ContentRecord::from_state)?;
+        self.snapshots = part_of_state(&state.snapshots, Snapshots::from_state)?;
+        self.rewrites = part_of_state(&state.rewrites, Rewrites::from_state)?;
         self.sequence = Sequence(state.sequence);
         self.size = state.size;
         self.generation = Generation(state.generation);

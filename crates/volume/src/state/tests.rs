@@ -75,10 +75,14 @@ fn one_block() -> Bytes {
     AlignedBuf::zeroed(4096).freeze()
 }
 
+fn set_content(state: &mut VolumeState, epoch: u64, kind: u32, fs_type: &str) -> ControlReply {
+    let content = Some(SetContentV1 { kind, fs_type: fs_type.into() });
+    control(state, VolumeCommand::SetContent(told(content, epoch)))
+}
+
 /// Sets the content to that kind of ext4, and returns the refusal and the resulting kind.
 fn set(state: &mut VolumeState, epoch: u64, kind: u32) -> (Option<Refusal>, u32) {
-    let content = Some(SetContentV1 { kind, fs_type: "ext4".into() });
-    let reply = control(state, VolumeCommand::SetContent(told(content, epoch)));
+    let reply = set_content(state, epoch, kind, "ext4");
     (reply.refusal(), reply.content.kind)
 }
 
@@ -209,10 +213,7 @@ fn holders_of_shared_leases_write_side_by_side() {
 #[test]
 fn the_record_decides_on_formatting() {
     let mut state = fresh();
-    let ask = |state: &mut VolumeState, kind, fs_type: &str| {
-        let content = Some(SetContentV1 { kind, fs_type: fs_type.to_owned() });
-        control(state, VolumeCommand::SetContent(told(content, 0)))
-    };
+    let ask = |state: &mut VolumeState, kind, fs_type: &str| set_content(state, 0, kind, fs_type);
     assert!(ask(&mut state, 2, "xfs").refusal().is_none());
     assert!(ask(&mut state, 2, "ext4").refusal().is_none(), "nobody has used it");
     attach(&mut state, 7, 0);
@@ -294,9 +295,7 @@ fn states_of_each_version_stay_as_they_are() {
     lease(&mut state, 1, &[(5, true, true), (6, false, true)]);
     attach_under(&mut state, 7, 0, 5);
     assert_eq!(include_str!("../golden/state-v2.txt").trim(), hex(&state.encode()));
-    let content = Some(SetContentV1 { kind: 2, fs_type: "ext4".into() });
-    let said = told(content, 5);
-    control(&mut state, VolumeCommand::SetContent(said));
+    set(&mut state, 5, 2);
     assert!(is_written(write_under(&mut state, (7, 1, 5), 1)));
     assert_eq!(include_str!("../golden/state-v3.txt").trim(), hex(&state.encode()));
 }
@@ -570,9 +569,7 @@ fn a_rekey_gives_way_and_its_earlier_copies_do_not_count_when_it_goes_on() {
         Command { origin: Origin { key: 1, ..command.origin }, ..command }
     };
     let (first, late) = (state.rewrites().running().unwrap(), copy(&state));
-    let rewrite = Some(RewriteV1 { number: 9, back_to: None, skip_damaged: false });
-    let flatten = SetSnapshotsV1 { rewrite, ..SetSnapshotsV1::new(9, &[], &[], false) };
-    control(&mut state, VolumeCommand::SetSnapshots(flatten));
+    ask(&mut state, 9, 9, None);
     end_rewrite(&mut state, first.number);
     end_rewrite(&mut state, 9);
     let mut restored = reloaded(&state);

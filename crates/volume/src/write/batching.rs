@@ -14,7 +14,7 @@ use std::rc::Weak;
 use std::time::Duration;
 
 use ballast_env::Env;
-use ballast_env::clock::Instant;
+use ballast_env::clock::{Instant, timeout};
 use ballast_raft_store::entry::Command;
 use ballast_raft_store::types::{ApplyReply, LogId};
 use tokio::sync::Notify;
@@ -245,11 +245,7 @@ impl WriteBatcher {
                     Due::Now => self.begin(&volume).await,
                     Due::At(limit) => {
                         drop(volume);
-                        tokio::select! {
-                            biased;
-                            () = self.changed.notified() => {}
-                            () = env.sleep(limit.since(now)) => {}
-                        }
+                        timeout(&env, limit.since(now), self.changed.notified()).await;
                     }
                 }
             }

@@ -20,7 +20,7 @@ struct Holder {
     ticket: u64,
     range: BlockRange,
     mode: Mode,
-    granted: bool,
+    /// Present while the holder waits.
     wake: Option<oneshot::Sender<()>>,
 }
 
@@ -43,12 +43,11 @@ impl Table {
 
     fn grant(&mut self) {
         for index in 0..self.queue.len() {
-            if !self.queue[index].granted && !self.conflicts(index) {
-                let holder = &mut self.queue[index];
-                holder.granted = true;
-                if let Some(wake) = holder.wake.take() {
-                    let _ = wake.send(());
-                }
+            if self.queue[index].wake.is_some()
+                && !self.conflicts(index)
+                && let Some(wake) = self.queue[index].wake.take()
+            {
+                let _ = wake.send(());
             }
         }
     }
@@ -79,12 +78,11 @@ impl RangeLocks {
             let ticket = table.next;
             table.next += 1;
             table.exclusive += usize::from(mode == Mode::Exclusive);
-            table.queue.push(Holder { ticket, range, mode, granted: true, wake: None });
+            table.queue.push(Holder { ticket, range, mode, wake: None });
             let index = table.queue.len() - 1;
             // Whole-block writes skip the conflict scan unless a merge is in the queue.
             let wait = (table.exclusive > 0 && table.conflicts(index)).then(|| {
                 let (wake, wait) = oneshot::channel();
-                table.queue[index].granted = false;
                 table.queue[index].wake = Some(wake);
                 wait
             });
@@ -105,7 +103,7 @@ impl Drop for RangeLock {
         if holder.mode == Mode::Exclusive {
             table.exclusive -= 1;
         }
-        if table.queue.iter().any(|holder| !holder.granted) {
+        if table.queue.iter().any(|holder| holder.wake.is_some()) {
             table.grant();
         }
     }
@@ -113,39 +111,32 @@ impl Drop for RangeLock {
 
 #[cfg(test)]
 mod tests {
-    use std::future::Future;
-    use std::pin::pin;
-    use std::task::{Context, Poll, Waker};
+    use std::task::{Context, Waker};
+
+    use futures_util::FutureExt;
 
     use super::*;
-
-    fn now<F: Future>(future: F) -> Option<F::Output> {
-        match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(output) => Some(output),
-            Poll::Pending => None,
-        }
-    }
 
     #[test]
     fn shared_share_and_exclusive_excludes() {
         let locks = RangeLocks::default();
         let range = BlockRange::new(10, 4);
-        let first = now(locks.shared(range)).unwrap();
-        let second = now(locks.shared(range)).unwrap();
-        assert!(now(locks.exclusive(BlockRange::new(13, 1))).is_none());
+        let first = locks.shared(range).now_or_never().unwrap();
+        let second = locks.shared(range).now_or_never().unwrap();
+        assert!(locks.exclusive(BlockRange::new(13, 1)).now_or_never().is_none());
         drop((first, second));
-        let merge = now(locks.exclusive(BlockRange::new(13, 1))).unwrap();
-        assert!(now(locks.shared(range)).is_none());
-        assert!(now(locks.shared(BlockRange::new(14, 1))).is_some());
+        let merge = locks.exclusive(BlockRange::new(13, 1)).now_or_never().unwrap();
+        assert!(locks.shared(range).now_or_never().is_none());
+        assert!(locks.shared(BlockRange::new(14, 1)).now_or_never().is_some());
         drop(merge);
-        assert!(now(locks.shared(range)).is_some());
+        assert!(locks.shared(range).now_or_never().is_some());
     }
 
     #[test]
     fn a_waiter_is_woken_and_a_dropped_one_leaves_nothing() {
         let locks = RangeLocks::default();
         let range = BlockRange::new(0, 1);
-        let held = now(locks.exclusive(range)).unwrap();
+        let held = locks.exclusive(range).now_or_never().unwrap();
         let mut waiting = Box::pin(locks.shared(range));
         let mut context = Context::from_waker(Waker::noop());
         assert!(waiting.as_mut().poll(&mut context).is_pending());

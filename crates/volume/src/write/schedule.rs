@@ -78,7 +78,7 @@ async fn wait_for_slot(group: &Group, slot: &Turn) {
     slot.wait().await;
     // Behind a stalled disk, the group may have quiesced.
     group.wake();
-    if group.gate().is_open() {
+    if group.is_gate_open() {
         return;
     }
     // A follower answers no heartbeat while it flushes, so on slow disks the leader's lease runs
