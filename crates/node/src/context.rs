@@ -13,7 +13,7 @@ use ballast_cluster::limits::CLUSTER_NODES_MAX;
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::knobs::Knob;
-use ballast_raft_store::pool::{Lineage, Pool, PoolExpectation, RecoveryReport};
+use ballast_raft_store::pool::{Lineage, OpenPoolError, Pool, PoolExpectation, RecoveryReport};
 use ballast_raft_store::replica::Replica;
 use ballast_volume::raft::machine::Checkpoint;
 use tokio::sync::watch;
@@ -22,7 +22,7 @@ use crate::config::{Contact, NodeConfig};
 use crate::error::StartNodeError;
 use crate::pace::Pace;
 
-/// Each module copies the handles that it needs from here.
+/// A module shares it, or copies the handles that it uses most.
 pub struct ShardContext {
     pub env: Env,
     pub config: Rc<NodeConfig>,
@@ -101,9 +101,11 @@ pub(crate) async fn open(
     pool: Option<PoolId>,
 ) -> Result<(Pool, RecoveryReport), StartNodeError> {
     let expect = PoolExpectation { cluster: config.cluster, node: config.node, pool };
-    Pool::open(env.clone(), &config.pool, expect).await.map_err(|problem| {
-        StartNodeError::OpenPool { path: config.pool.display().to_string(), problem }
-    })
+    Pool::open(env.clone(), &config.pool, expect).await.map_err(|error| not_opened(config, error))
+}
+
+pub(crate) fn not_opened(config: &NodeConfig, problem: impl Into<OpenPoolError>) -> StartNodeError {
+    StartNodeError::OpenPool { path: config.pool.display().to_string(), problem: problem.into() }
 }
 
 pub(crate) fn marks_of(pool: &Pool) -> Marks {
@@ -120,8 +122,8 @@ pub(crate) fn checkpoint_of(pool: &Pool) -> Checkpoint {
     })
 }
 
-pub(crate) fn cluster_member(pool: &Pool) -> Option<Replica> {
-    pool.replicas().into_iter().find(|one| one.group_id() == GroupId::CLUSTER)
+pub(crate) fn cluster_member(replicas: Vec<Replica>) -> Option<Replica> {
+    replicas.into_iter().find(|one| one.group_id() == GroupId::CLUSTER)
 }
 
 /// The pool's replica of the cluster group: shard 0's has one, the others' have none.
@@ -131,7 +133,7 @@ pub(crate) fn member_on(
     shard: ShardId,
 ) -> Result<Option<Replica>, StartNodeError> {
     let path = || config.pool.display().to_string();
-    match (cluster_member(pool), shard == ShardId(0)) {
+    match (cluster_member(pool.replicas()), shard == ShardId(0)) {
         (None, true) => Err(StartNodeError::ClusterReplicaMissing(path())),
         (Some(_), false) => Err(StartNodeError::ClusterReplicaUnexpected { path: path(), shard }),
         (found, _) => Ok(found),

@@ -1,6 +1,8 @@
 //! This crate's memory budgets, and the limits that several of its files share (guarantee
 //! **bounded**).
 
+use std::time::Duration;
+
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::{CLUSTER_STATE_BYTES_MAX, VOLUME_BYTES_MAX};
 use ballast_raft_store::limits::APPEND_BYTES_MAX;
@@ -41,10 +43,6 @@ pub const PEER_FRAME_BYTES_MAX: usize = 4 << 20;
 /// in seconds: time to trim or delete something. Also the configurable maximum: a node retries a
 /// request for at most 300 s, and after that could not report that nothing was written.
 pub const NO_SPACE_SECONDS_MAX: u64 = 240;
-
-/// How far writers may run ahead of the pace that free space allows, in milliseconds. Waits shorter
-/// than the timer's 1 ms resolution would throttle them far more than intended.
-pub const SPACE_AHEAD_MS: u64 = 20;
 
 /// Writers are paced so that a pool's credit lasts until its keeper renews it, but no longer than
 /// this, in milliseconds. As it runs out, they slow to the keeper's rate instead of stopping.
@@ -90,8 +88,8 @@ pub const NVME_PASSING_ONE_IN: usize = 16;
 /// is closed. Four peers with 16 shards open 128, and each greets at once.
 pub const PEER_STRANGERS_MAX: usize = 128;
 
-/// Seconds that an NVMe host may take for each step until its queues stand. Linux takes a few ms.
-pub const NVME_HANDSHAKE_SECONDS_MAX: u64 = 10;
+/// Time that an NVMe host may take for each step until its queues stand. Linux takes a few ms.
+pub const NVME_HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
 /// Time that an NBD client may take to attach, in seconds, so that a silent client can't hold a
 /// connection for longer.

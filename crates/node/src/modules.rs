@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::sync::OnceLock;
 
-use ballast_block::{Level, ShardId};
+use ballast_block::ShardId;
 use ballast_env::Env;
 use ballast_raft_store::pool::Pool;
 
@@ -20,7 +20,6 @@ use crate::hosts::Hosts;
 use crate::peers::admission::Admission;
 use crate::peers::identity::Identity;
 use crate::peers::links::Links;
-use crate::peers::transfers::Transfers;
 use crate::repair::Repair;
 use crate::shards::{PoolLevels, ShardChannels, ShardRole};
 use crate::space::Space;
@@ -36,56 +35,46 @@ pub struct Modules {
     pub cluster: Rc<ClusterGroup>,
     pub(crate) admission: Rc<Admission>,
     pub links: Rc<Links>,
-    pub context: ShardContext,
+    pub context: Rc<ShardContext>,
 }
 
 impl Modules {
     /// Starts shard 0's member of the cluster group, or waits for it on another shard. Starts no
     /// other task.
     pub(crate) async fn build(
-        context: ShardContext,
-        channels: &Rc<ShardChannels>,
+        context: Rc<ShardContext>,
+        channels: ShardChannels,
         role: &ShardRole,
         levels: &PoolLevels,
         creation: &OnceLock<u64>,
     ) -> Result<Self, StartNodeError> {
-        let ShardContext { env, config, pool, shard, buffers, .. } = &context;
+        let ShardContext { env, config, pool, shard, .. } = &*context;
         let is_stand_in = context.stands_in.is_some();
         let identity = Identity { is_stand_in, ..identity_of(env, config, pool, *shard)? };
-        let links_of = |creation| {
-            Links::new(
-                env.clone(),
-                Identity { creation, ..identity },
-                buffers.clone(),
-                channels.clone(),
-                config.security.clone(),
-            )
-        };
-        let transfers = Rc::<Transfers>::default();
+        let links_of = |creation| Links::new(&context, Identity { creation, ..identity }, channels);
         let (links, cluster) = match role {
             ShardRole::First { .. } => {
-                let replica = cluster_member(pool).expect("found when the identity was made");
+                let replica =
+                    cluster_member(pool.replicas()).expect("found when the identity was made");
                 let founding = ClusterFoundingV1::of(&replica);
                 let links = links_of(*creation.get_or_init(|| founding.creation));
                 inquiries::check_sole_voter(&context, &links.identity(), &replica).await?;
-                let member = ClusterMember::start(&context, &links, &transfers, replica).await?;
+                let member = ClusterMember::start(&context, &links, replica).await?;
                 (links, ClusterGroup::Member(member))
             }
             ShardRole::Further { copy, proposals } => {
-                let copy =
-                    ClusterCopy::open(env.clone(), config.clone(), copy.clone(), proposals.clone());
+                let copy = ClusterCopy::open(&context, copy.clone(), proposals.clone());
                 let copy = copy.await.ok_or(StartNodeError::FirstShardEnded(*shard))?;
                 (links_of(*creation.get().expect("shard 0 has started")), ClusterGroup::Copy(copy))
             }
         };
         let (admission, cluster) = (Admission::new(links.clone()), Rc::new(cluster));
         let space = Space::new(&context, &links);
-        let groups = Groups::new(&context, &links, &transfers, &cluster, &space);
-        let repair = Repair::new(&context, &links, &transfers, &cluster, &groups);
-        let hosts = Hosts::new(&context, channels, &links, &cluster, &groups);
-        let admin =
-            Admin::new(&context, levels, &links, &cluster, &space, &groups, &repair, &hosts);
-        let upkeep = Upkeep::new(&context, &links, &cluster, &groups, &hosts, &admin);
+        let groups = Groups::new(&context, &links, &cluster, &space);
+        let repair = Repair::new(&context, &groups);
+        let hosts = Hosts::new(&context, &groups);
+        let admin = Admin::new(&context, levels, &groups, &repair, &hosts);
+        let upkeep = Upkeep::new(&context, &groups, &hosts, &admin);
         Ok(Self { upkeep, admin, hosts, repair, groups, space, cluster, admission, links, context })
     }
 }
@@ -98,7 +87,6 @@ fn identity_of(
 ) -> Result<Identity, StartNodeError> {
     Ok(Identity {
         cluster: config.cluster,
-        creation: 0,
         node: config.node,
         shard,
         pool: pool.id(),
@@ -106,10 +94,7 @@ fn identity_of(
         incarnation: env.random_u64() | 1,
         marks: marks_of(pool),
         member: member_on(config, pool, shard)?.map(|member| member.id()),
-        is_stand_in: false,
         has_tls: config.security.certificates().is_some(),
-        oldest: Level::OLDEST,
-        known: Level::NEWEST,
-        level: Level::FIRST,
+        ..Identity::nobody()
     })
 }

@@ -2,7 +2,6 @@
 //! serves.
 
 use std::cell::RefCell;
-use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -10,6 +9,8 @@ use ballast_block::{GroupId, ShardId};
 use ballast_env::network::Address;
 use ballast_env::spawn::OwnedTask;
 use ballast_env::{Detached, Env};
+use ballast_nbd::Session as NbdSession;
+use ballast_nvme_tcp::Session as NvmeSession;
 use ballast_raft_store::pool::{Pool, RecoveryReport};
 use ballast_raft_store::stream::PoolFailed;
 use ballast_volume::raft::Group;
@@ -22,7 +23,7 @@ use crate::config::{Contact, NodeConfig};
 use crate::context::check;
 use crate::controller::{Controller, Runner};
 use crate::error::StartNodeError;
-use crate::groups::{DeepClones, DeletedBases, Rewrites, RoundRobin, Snapshots};
+use crate::groups::{FlattenReason, Flattening, Rewrites, RoundRobin, Snapshots};
 use crate::modules::Modules;
 use crate::offline::stand_in::open_or_stand_in;
 use crate::peers::identity::Identity;
@@ -64,13 +65,12 @@ impl Node {
     ) -> Result<Self, StartNodeError> {
         let own = check(&config)?.clone();
         let ShardWiring { shard, channels, hand_overs, calls, role, levels, creation } = wiring;
-        let context = open_or_stand_in(env, config, shard).await?;
-        let channels = Rc::new(channels);
-        let modules = Rc::new(Modules::build(context, &channels, &role, &levels, &creation).await?);
+        let context = Rc::new(open_or_stand_in(env, config, shard).await?);
+        let modules = Rc::new(Modules::build(context, channels, &role, &levels, &creation).await?);
         let node = Self { modules, tasks: Rc::default() };
         node.connect(&own, hand_overs).await?;
         node.spawn(server::answer_siblings(node.modules.clone(), calls));
-        channels.open(shard);
+        node.modules.links.channels.open(shard);
         if let ShardRole::First { publish, proposals } = role {
             let modules = node.modules.clone();
             node.spawn(async move {
@@ -79,8 +79,7 @@ impl Node {
                 while context.stands_in.is_some() && !groups.is_accepted() {
                     context.env.sleep(ACCEPTED_POLL).await;
                 }
-                let (env, stopping) = (context.env.clone(), context.stopping.subscribe());
-                cluster.clone().serve_other_shards(env, stopping, publish, proposals).await
+                cluster.clone().serve_other_shards(context, publish, proposals).await
             });
         }
         node.run_background();
@@ -137,8 +136,8 @@ impl Node {
         let runner = || Runner::new(context, cluster);
         self.spawn(runner().run_triggered(Snapshots(groups.clone()), groups.subscribe()));
         self.spawn(runner().run_triggered(Rewrites(groups.clone()), groups.subscribe()));
-        self.spawn(runner().run(DeepClones(groups.clone())));
-        self.spawn(runner().run(DeletedBases(groups.clone())));
+        self.spawn(runner().run(Flattening(groups.clone(), FlattenReason::Depth)));
+        self.spawn(runner().run(Flattening(groups.clone(), FlattenReason::DeletedBase)));
         let known = groups.clone();
         self.spawn(space.clone().run_reports(move || known.partners()));
         self.spawn(repair.clone().run_retention());
@@ -254,10 +253,10 @@ async fn adopt_connections(
                 context.env.spawn(served);
             }
             (Ok(stream), Protocol::Nbd(handshake, open)) => {
-                hosts.resume_nbd(stream, *handshake, open, from)
+                hosts.start_nbd(stream, NbdSession::resume(*handshake), Some(open), from)
             }
             (Ok(stream), Protocol::Nvme(session, connect)) => {
-                hosts.resume_nvme(stream, *session, connect, from)
+                hosts.start_nvme(stream, NvmeSession::resume(*session), Some(connect), from)
             }
             (Err(error), _) => {
                 tracing::warn!(from, %error, "can't adopt a connection from another shard");

@@ -4,20 +4,21 @@
 //! decides what a caller may do once it is in: `crate::hosts` and the handlers of the API do.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::future::poll_fn;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
+use std::{fmt, io};
 
 use ballast_block::show::show_seconds;
 use ballast_block::{Epoch, GroupId, VolumeId};
 use ballast_cluster::health::{DatesV1, PlainV1, SecurityV1};
 use ballast_cluster::security::{Rules, Traffic};
 use ballast_cluster::{ClusterState, Lease, LeaseOwner};
+use ballast_env::network::Address;
+use ballast_env::{AnyStream, Env};
 use ballast_secure::{AUDIT, Certificates, Certified, Identity, Profile, Role, Secured, TlsError};
 use futures_util::task::AtomicWaker;
 use ipnet::IpNet;
@@ -81,6 +82,12 @@ impl Caller {
 
     pub fn host(&self) -> Option<&str> {
         self.identity().filter(|identity| identity.role() == Role::Host).map(Identity::name)
+    }
+
+    /// Refuses a caller that claims to be the node `name`, and has another's certificate.
+    pub(crate) fn check_name(&self, name: &str) -> Result<(), Denial> {
+        let other = self.identity().filter(|identity| identity.name() != name);
+        other.map_or(Ok(()), |other| Err(Denial::OtherNode(other.clone(), name.to_owned())))
     }
 }
 
@@ -346,19 +353,11 @@ impl Security {
 
     /// Records a connection for as long as the result is kept.
     pub fn pass(self: &Arc<Self>, traffic: Traffic, caller: Caller) -> Pass {
-        self.record(traffic, caller, None)
+        self.pass_under_lease(traffic, caller, None)
     }
 
-    /// The same for a host's connection, with the volume and epoch of its lease if it has one.
-    pub(crate) fn pass_for_export(
-        self: &Arc<Self>,
-        caller: Caller,
-        lease: Option<(VolumeId, Epoch)>,
-    ) -> Pass {
-        self.record(Traffic::Hosts, caller, lease)
-    }
-
-    fn record(
+    /// The same, with the volume and epoch of a host's lease if it has one.
+    pub(crate) fn pass_under_lease(
         self: &Arc<Self>,
         traffic: Traffic,
         caller: Caller,
@@ -380,6 +379,24 @@ impl Security {
         let state = self.state();
         let mut all = state.passes.values().filter_map(|holder| holder.unleased.get());
         all.rfind(|(of, _)| *of == group_id).map(|(_, from)| from.clone())
+    }
+
+    /// Begins TLS on a new connection to the peer at `address`, if this node has a certificate.
+    /// While plain text is allowed, a node without TLS is called again without it. One that is not
+    /// trusted never is.
+    pub(crate) async fn secure_peer(
+        &self,
+        env: &Env,
+        address: &Address,
+        socket: AnyStream,
+    ) -> io::Result<Secured<AnyStream>> {
+        let mut stream = Secured::new(socket);
+        let Some(own) = self.certificates() else { return Ok(stream) };
+        let Err(error) = stream.connect(own, Profile::General).await else { return Ok(stream) };
+        if TlsError::within(&error) != Some(&TlsError::NotSpoken) || self.requires(Traffic::Peers) {
+            return Err(error);
+        }
+        env.connect(address).await.map(Secured::new)
     }
 
     /// Begins TLS if a new client asks for it, and this node has a certificate.

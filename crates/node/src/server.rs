@@ -44,13 +44,12 @@ use crate::hosts::{OpenPathsV1, PortalAskV1};
 use crate::modules::Modules;
 use crate::peers::calls::{Call, CallReply, REPORT_TAG, RaftTag, decode, refused};
 use crate::peers::connection::PeerError;
-use crate::peers::forgotten::{ForgottenV1, LogEndV1};
 use crate::peers::identity::{Identity, Refusal};
 use crate::peers::inquiry::{AnswerV1, InquiryV1};
 use crate::peers::links::{Handler, Lane};
 use crate::peers::raft_codec as codec;
+use crate::peers::raft_net::{ForgottenV1, LogEndV1};
 use crate::peers::redirect::{self, Redirect};
-use crate::peers::tls::check_name;
 use crate::peers::transfers::PartAskV1;
 use crate::peers::wire::Frame;
 use crate::repair::compare::{StretchAskV1, StretchV1};
@@ -145,7 +144,7 @@ impl Handler for Server {
         let (Some(join), Caller::Certified(certified)) = (&inquiry.join, caller) else {
             return Ok(());
         };
-        check_name(caller, &join.name)?;
+        caller.check_name(&join.name)?;
         check_dates(certified, modules.context.env.wall_ms())
     }
 
@@ -228,7 +227,7 @@ fn check_node(modules: &Modules, caller: &Caller, node: Option<NodeId>) -> Resul
     let node = node.filter(|_| !env.is_planted(PlantedBug::AnyNodesCertificate));
     let members = modules.cluster.members();
     node.and_then(|node| members.get(node))
-        .map_or(Ok(()), |contact| check_name(caller, &contact.name))
+        .map_or(Ok(()), |contact| caller.check_name(&contact.name))
 }
 
 /// Answers the other shards of this node. Unlike a peer's calls, theirs are never passed on.
@@ -321,7 +320,7 @@ calls! {
     14 on Control: MoveLeaderV1 => MovedV1,
         answer(|ask| groups.answer_move_leader(id, ask).map(MovedV1::of));
     15 on Control: SpaceReportV1 => (),
-        answer(async |ask| space.table().note(peer, ask, context.env.now()));
+        answer(async |ask| space.table.note(peer, ask, context.env.now()));
     16 on Control: SleepV1 => bool,
         try_answer(async |ask| Ok(groups.addressed_by(&frame)?.sleep_under(ask.term, ask.last)));
     17 on Data: EntryV1 => EntryReplyV1,
@@ -357,7 +356,7 @@ calls! {
     36 on Data: HasLostV1 => bool,
         try_answer(|ask| groups.answer_has_lost(&frame, ask));
     37 on Data: PartAskV1 => Bytes,
-        try_answer(async |ask| repair.answer_part(ask));
+        try_answer(async |ask| groups.links.transfers.answer_part(&context.env, ask));
     38 on Control: LoadAskV1 => LoadV1,
         answer(|_| load::of_node(admin));
     39 on Data: ChangedAskV1 => ChangedV1,

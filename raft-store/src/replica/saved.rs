@@ -31,7 +31,7 @@ pub(crate) struct PoolV1 {
     /// All ids below this one count as dropped, too.
     #[prost(uint64, tag = "4")]
     pub dropped_below: u64,
-    /// The scrubber's progress and findings (`crates/node/src/repair/scrub_state.rs`).
+    /// The scrubber's progress and findings (`crates/node/src/repair/scrub.rs`).
     #[prost(bytes = "bytes", tag = "5")]
     pub scrub_state: Bytes,
     #[prost(message, optional, tag = "6")]

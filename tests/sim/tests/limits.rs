@@ -136,7 +136,7 @@ async fn in_debt_for_a_second(scene: Scene) {
     let host = scene.host();
     host.attach_reader(N1).await;
     host.ask(Command::Read { offset: 0, length: 16 << 20 }).await.unwrap();
-    let is_free = || scene.node(N1).admin().request_memory_used() == 0;
+    let is_free = || scene.node(N1).modules().hosts.request_memory.used() == 0;
     scene.until_within(20, "its memory is free", is_free).await;
 }
 

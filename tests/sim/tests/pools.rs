@@ -335,7 +335,7 @@ async fn a_follower_is_stuck(scene: Scene) {
     for round in 0..WAITING {
         writer.must_write(BlockRange::new(round % 4 * u64::from(LARGE), LARGE)).await;
         pending = pending.max(scene.node(N3).pool().stats().pending_bytes);
-        queued = queued.max(scene.node(N2).admin().peer_queue_bytes());
+        queued = queued.max(scene.node(N2).modules().links.queued_bytes_max());
         for id in [N2, N3] {
             assert_eq!(scene.ballast.over_limit(id, false), None, "{id}");
         }

@@ -113,7 +113,7 @@ fn a_purge_does_not_wait_for_a_queue_that_other_volumes_have_filled() {
                 neighbour.must_write(LARGE).await;
             }
         }
-        let queued = scene.node(LEADER).admin().peer_queue_bytes();
+        let queued = scene.node(LEADER).modules().links.queued_bytes_max();
         assert!(queued + (1 << 20) >= PEER_QUEUE_BYTES_MAX as u64, "{queued} bytes are queued");
         writer.must_write(LARGE).await;
         purge_within(&scene, &writer, HUNG_WAIT_MS).await;

@@ -42,7 +42,7 @@ impl Admin {
             BTreeSet::from_iter(waiting.filter(|place| place.node == node))
         {
             let ask = AcceptLossV1 { reason: reason.to_owned(), shard: Some(shard.0) };
-            let accepted = match node == self.config.node {
+            let accepted = match node == self.context.config.node {
                 true => self.answer_accept_loss(ask).await,
                 false => self.links.ask(Callee::shard(node.first_shard()), &ask, SHARD_MAX).await,
             };

@@ -113,7 +113,7 @@ async fn ask_all(admin: &Admin, pools: Level) -> BTreeMap<NodeId, Option<NodeLev
     let members = admin.cluster.members();
     let asks = members.all().map(|member| async {
         let node = member.node;
-        if node == admin.config.node {
+        if node == admin.context.config.node {
             return (node, understand(admin.answer_level(ask).await).ok());
         }
         let place = node.at(admin.links.identity().shard);
@@ -178,10 +178,10 @@ impl Admin {
                  other nodes run"
             ));
         }
-        self.pool.raise_level(level).await.map_err(|error| error.to_string())?;
+        self.context.pool.raise_level(level).await.map_err(|error| error.to_string())?;
         let identity = self.links.identity();
         let start = PoolStart { boot_counter: identity.boot, incarnation: identity.incarnation };
-        let now = (identity.pool, start, self.pool.level());
+        let now = (identity.pool, start, self.context.pool.level());
         self.levels.0.send_if_modified(|shared| {
             shared.pools.insert(identity.shard, now).is_none_or(|before| before != now)
         });
@@ -199,9 +199,9 @@ impl Admin {
             if let Err(problem) = self.raise_pool(wanted).await {
                 return tracing::error!(%wanted, problem, "can't raise the pool to the cluster's feature level");
             }
-            self.pool.note_cluster_level(level);
+            self.context.pool.note_cluster_level(level);
             if let Some(shard) = self.shard_to_record()
-                && let Err(error) = self.pool.record_shard(shard).await
+                && let Err(error) = self.context.pool.record_shard(shard).await
             {
                 return tracing::error!(%error, "can't record the pool's shard");
             }
@@ -218,14 +218,14 @@ impl Admin {
     /// gets the cluster's state only once it is accepted, and its links may be older than the rise.
     async fn level_missed(&self) -> Level {
         while !self.groups.is_accepted() {
-            self.env.sleep(FIRST_RISE_POLL).await;
+            self.context.env.sleep(FIRST_RISE_POLL).await;
             let members = self.cluster.members();
             for member in members.all().filter(|_| self.groups.not_accepted().is_some()) {
                 let peer = Callee::shard(member.node.first_shard());
                 let said = self.links.ask(peer, &LevelAskV1::default(), CALL_MAX).await;
                 let level =
                     said.map_or(Level::FIRST, |answer| Level::from_number(answer.cluster_level));
-                if level > self.pool.level() && level <= Level::NEWEST {
+                if level > self.context.pool.level() && level <= Level::NEWEST {
                     return level;
                 }
             }
@@ -248,11 +248,7 @@ impl Admin {
         self.levels.want(level);
         let mut shared = self.levels.0.subscribe();
         let all = |shared: &SharedLevels| shared.pools.values().all(|&(_, _, now)| now >= level);
-        tokio::select! {
-            biased;
-            _ = shared.wait_for(all) => {}
-            () = self.env.sleep(POOLS_MAX) => {}
-        }
+        timeout(&self.context.env, POOLS_MAX, shared.wait_for(all)).await;
         let shared = self.levels.0.borrow();
         let pools = shared.pools.values().filter(|&&(_, _, now)| now >= level);
         let pools = pools.map(|(pool, start, _)| PoolStartV1 {
@@ -262,8 +258,8 @@ impl Admin {
         });
         LevelReportV1 {
             known: Level::NEWEST.0,
-            level_max: self.config.level_max.0,
-            running_ms: self.env.now().since(self.begun).as_millis() as u64,
+            level_max: self.context.config.level_max.0,
+            running_ms: self.context.env.now().since(self.context.begun).as_millis() as u64,
             pools: pools.collect(),
             cluster_level: self.cluster.state().level().number(),
         }
@@ -272,7 +268,8 @@ impl Admin {
     /// On the cluster group's leader, raises the level: at once below [`Level::OLDEST`], and later
     /// some time after the last update.
     pub(crate) async fn run_cluster_level(self: Rc<Self>) {
-        let (env, after, nobody) = (&self.env, self.config.level_after, BTreeSet::new());
+        let (env, after, nobody) =
+            (&self.context.env, self.context.config.level_after, BTreeSet::new());
         let raise_after = async |running| {
             if self.cluster.group().is_some_and(|group| group.leads())
                 && let Err(error) = raise(&self, running, &nobody).await

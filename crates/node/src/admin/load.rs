@@ -73,9 +73,9 @@ pub struct CommandsV1 {
 
 fn commands(times: &Times) -> CommandsV1 {
     CommandsV1 {
-        bytes: times.bytes(),
+        bytes: times.bytes.get(),
         buckets: times.buckets().to_vec(),
-        total_us: micros(times.total()),
+        total_us: micros(times.total.get()),
     }
 }
 
@@ -87,7 +87,7 @@ pub fn of_shard(admin: &Admin) -> LoadV1 {
     let shard = admin.links.identity().shard.0;
     let blank = |id: GroupId| VolumeLoadV1 { group_id: id.0, shard, ..Default::default() };
     let mut volumes = BTreeMap::new();
-    for (id, meter) in admin.hosts.meters().attached() {
+    for (id, meter) in admin.hosts.meters.attached() {
         let [reads, writes] = meter.times.each_ref().map(|times| Some(commands(times)));
         let [iops_wait_us, throughput_wait_us] =
             meter.throttled.each_ref().map(|wait| micros(wait.get()));
@@ -96,13 +96,13 @@ pub fn of_shard(admin: &Admin) -> LoadV1 {
             VolumeLoadV1 { reads, writes, iops_wait_us, throughput_wait_us, ..blank(id) },
         );
     }
-    for replica in admin.pool.replicas() {
+    for replica in admin.context.pool.replicas() {
         if let waited @ 1.. = micros(replica.turns().waited()) {
             let id = replica.group_id();
             volumes.entry(id).or_insert_with(|| blank(id)).turn_wait_us += waited;
         }
     }
-    let uptime_us = micros(admin.env.now().since(admin.begun));
+    let uptime_us = micros(admin.context.env.now().since(admin.context.begun));
     LoadV1 { uptime_us, volumes: volumes.into_values().collect(), shards: vec![shard] }
 }
 
@@ -119,7 +119,7 @@ pub(crate) async fn of_node(admin: &Admin) -> LoadV1 {
 
 /// The counters of each node; `None` if it does not answer.
 pub async fn of_cluster(admin: &Admin) -> Vec<(NodeId, Option<LoadV1>)> {
-    let ask = async |node: NodeId| match node == admin.config.node {
+    let ask = async |node: NodeId| match node == admin.context.config.node {
         true => (node, Some(of_node(admin).await)),
         false => {
             let callee = Callee::shard(node.first_shard());

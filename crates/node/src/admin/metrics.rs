@@ -179,13 +179,9 @@ pub fn describe_metrics() {
     }
 }
 
-fn flag(value: bool) -> f64 {
-    if value { 1.0 } else { 0.0 }
-}
-
 impl Admin {
     pub fn collect_metrics(&self) {
-        gauge!("ballast_node_ready").set(flag(self.is_ready()));
+        gauge!("ballast_node_ready").set(f64::from(self.is_ready()));
         pool(self);
         scrubs(self);
         recovery(self);
@@ -195,7 +191,7 @@ impl Admin {
         let damaged = |group: &Group| group.replica().damaged_entries().len();
         let damaged: usize = self.groups.all().iter().map(damaged).sum();
         gauge!("ballast_damaged_entries").set(damaged as f64);
-        gauge!("ballast_attachments").set(self.groups.attachments().count() as f64);
+        gauge!("ballast_attachments").set(self.groups.attachments.count() as f64);
         if let Some(member) = self.cluster.group() {
             counter!("ballast_cluster_changes_total").absolute(self.cluster.state().revision());
             group(self, CLUSTER_GROUP, member);
@@ -229,7 +225,7 @@ fn snapshots(admin: &Admin, members: &[VolumeGroup]) {
         let labels = [("volume", volume_name(admin, volume.part.group_id))];
         if let Some((_, base)) = volume.base().and_then(|base| state.snapshot(base.snapshot)) {
             gauge!("ballast_volume_shared_bytes", &labels).set(base.data_bytes as f64);
-            gauge!("ballast_raft_base_missing", &labels).set(flag(!replica.has_base()));
+            gauge!("ballast_raft_base_missing", &labels).set(f64::from(!replica.has_base()));
         }
         let history_bytes = replica.history_bytes();
         total += history_bytes;
@@ -299,10 +295,11 @@ fn space(admin: &Admin, volume: &str, member: &VolumeGroup) {
 }
 
 fn pool(admin: &Admin) {
-    let stats = admin.pool.stats();
+    let stats = admin.context.pool.stats();
     let space = stats.space;
-    let report = admin.pool.space_report();
-    let condition = admin.cluster.state().pool(admin.pool.id()).map(|pool| pool.disk.condition);
+    let report = admin.context.pool.space_report();
+    let condition =
+        admin.cluster.state().pool(admin.context.pool.id()).map(|pool| pool.disk.condition);
     for (name, value) in [
         ("ballast_pool_capacity_bytes", space.capacity),
         ("ballast_pool_size_bytes", space.total),
@@ -312,11 +309,11 @@ fn pool(admin: &Admin) {
         ("ballast_pool_writable", u64::from(report.credit > 0 && !report.full)),
         ("ballast_pool_credit_bytes", report.credit),
         ("ballast_pool_full", u64::from(report.full)),
-        ("ballast_writes_held", admin.space.table().held() as u64),
+        ("ballast_writes_held", admin.groups.space.table.held() as u64),
         ("ballast_pool_meta_segments", stats.meta_segments),
         ("ballast_retention_limit_bytes", stats.retention_limit),
         ("ballast_pool_refused", u64::from(admin.groups.refusal().is_some())),
-        ("ballast_pool_failed", u64::from(admin.pool.failure().borrow().is_some())),
+        ("ballast_pool_failed", u64::from(admin.context.pool.failure().borrow().is_some())),
         ("ballast_pool_disk_slow", u64::from(condition == Some(Condition::Slow))),
         ("ballast_pool_disk_failing", u64::from(condition == Some(Condition::Failing))),
         ("ballast_pool_segments", stats.segments),
@@ -338,7 +335,7 @@ fn pool(admin: &Admin) {
         ("ballast_read_disk_bytes_total", stats.read_disk_bytes),
         ("ballast_read_ahead_bytes_total", stats.read_ahead_bytes),
         ("ballast_pool_prewritten_bytes_total", stats.prewritten_bytes),
-        ("ballast_buffers_allocated_total", stats.buffers_made + admin.groups.buffers_made()),
+        ("ballast_buffers_allocated_total", stats.buffers_made + admin.context.buffers.made()),
         ("ballast_map_written_bytes_total", stats.map_bytes_written),
         ("ballast_cleaner_moved_bytes_total", stats.cleaner_bytes_moved),
         ("ballast_cleaner_segments_total", stats.cleaner_segments),
@@ -349,7 +346,7 @@ fn pool(admin: &Admin) {
         ("ballast_damaged_superblocks_total", stats.damaged_superblocks),
         ("ballast_damaged_votes_total", stats.damaged_votes),
         ("ballast_repaired_blocks_total", stats.repaired_blocks),
-        ("ballast_pool_boots_total", admin.pool.openings()),
+        ("ballast_pool_boots_total", admin.context.pool.openings()),
     ] {
         counter!(name).absolute(value);
     }
@@ -359,7 +356,7 @@ fn pool(admin: &Admin) {
 /// volumes.
 fn volumes(admin: &Admin) {
     let exists = |group_id| admin.cluster.state().volume_of_group(group_id).is_some();
-    for (group_id, meter) in admin.hosts.meters().volumes(exists) {
+    for (group_id, meter) in admin.hosts.meters.volumes(exists) {
         let volume = volume_name(admin, group_id);
         for (kind, operation) in KINDS.into_iter().enumerate() {
             for (name, value) in [
@@ -383,7 +380,7 @@ fn volumes(admin: &Admin) {
 }
 
 fn recovery(admin: &Admin) {
-    gauge!("ballast_recovery_seconds").set(admin.opened_in.as_secs_f64());
+    gauge!("ballast_recovery_seconds").set(admin.context.opened_in.as_secs_f64());
     for doubt in admin.groups.open_doubts(Cover::All) {
         let volume = match GroupId(doubt.group_id) {
             GroupId::CLUSTER => CLUSTER_GROUP.to_owned(),
@@ -391,7 +388,7 @@ fn recovery(admin: &Admin) {
         };
         for absent in doubt.absent {
             let (own, peer) =
-                (peer_name(admin, admin.config.node), peer_name(admin, NodeId(absent)));
+                (peer_name(admin, admin.context.config.node), peer_name(admin, NodeId(absent)));
             let labels = [("volume", volume.clone()), ("name", own), ("peer", peer)];
             gauge!("ballast_write_in_doubt", &labels).set(1.0);
         }
@@ -401,11 +398,11 @@ fn recovery(admin: &Admin) {
         gauge!("ballast_survivor_awaited", &labels).set(1.0);
     }
     for group_id in admin.groups.unloaded(Cover::All).into_iter().map(GroupId) {
-        let own = peer_name(admin, admin.config.node);
+        let own = peer_name(admin, admin.context.config.node);
         let labels = [("volume", volume_name(admin, group_id)), ("name", own)];
         gauge!("ballast_map_unreadable", &labels).set(1.0);
     }
-    let found = &admin.recovery;
+    let found = &admin.context.recovery;
     for (name, value) in [
         ("ballast_recovery_replayed_records", found.replayed_records),
         ("ballast_recovery_replayed_bytes", found.replayed_bytes),
@@ -417,13 +414,13 @@ fn recovery(admin: &Admin) {
 }
 
 fn scrubs(admin: &Admin) {
-    let scrubs = admin.repair.scrubs();
+    let scrubs = &admin.repair.scrubs;
     let progress = scrubs.progress();
     let seconds = |ms: Option<u64>| ms.unwrap_or_default() as f64 / 1e3;
-    let period = admin.config.scrub_period.map_or(0.0, |period| period.as_secs_f64());
+    let period = admin.context.config.scrub_period.map_or(0.0, |period| period.as_secs_f64());
     for (name, value) in [
         ("ballast_scrub_period_seconds", period),
-        ("ballast_scrub_unread_seconds", seconds(progress.unread_ms(admin.env.wall_ms()))),
+        ("ballast_scrub_unread_seconds", seconds(progress.unread_ms(admin.context.env.wall_ms()))),
         ("ballast_scrub_last_timestamp_seconds", seconds(progress.whole_ms)),
         ("ballast_scrub_last_damaged", progress.whole_damaged as f64),
         ("ballast_scrub_unmended_blocks", scrubs.count(Finding::Unrepaired) as f64),
@@ -436,7 +433,7 @@ fn scrubs(admin: &Admin) {
 }
 
 fn clients(admin: &Admin) {
-    let memory = admin.hosts.request_memory();
+    let memory = &admin.hosts.request_memory;
     gauge!("ballast_nbd_request_memory_bytes").set(memory.used() as f64);
     gauge!("ballast_nbd_request_memory_waiting").set(memory.waiting() as f64);
     let nvme = admin.hosts.nvme_counts();
@@ -447,15 +444,15 @@ fn clients(admin: &Admin) {
 }
 
 fn peers(admin: &Admin) {
-    gauge!("ballast_node_info", "name" => peer_name(admin, admin.config.node)).set(1.0);
+    gauge!("ballast_node_info", "name" => peer_name(admin, admin.context.config.node)).set(1.0);
     let dialled = admin.links.dialled();
     for peer in admin.members().peers() {
         let rests = ballast_cluster::nodes::in_maintenance(&admin.cluster.state(), peer.node);
-        gauge!("ballast_peer_maintenance", "peer" => peer.name.clone()).set(flag(rests));
+        gauge!("ballast_peer_maintenance", "peer" => peer.name.clone()).set(f64::from(rests));
         let places = || dialled.iter().copied().filter(|place| place.node == peer.node);
         let is_up = |place| admin.links.peer(place).is_some();
         let up = places().any(is_up) || places().count() == 0 && admin.links.reaches(peer.node);
-        gauge!("ballast_peer_link_up", "peer" => peer.name.clone()).set(flag(up));
+        gauge!("ballast_peer_link_up", "peer" => peer.name.clone()).set(f64::from(up));
         for (lane, name) in [(Lane::Data, "data"), (Lane::Control, "control")] {
             let connections = places().filter_map(|place| admin.links.existing(place, lane));
             let queued: usize = connections.map(|connection| connection.queued_bytes()).sum();
@@ -472,26 +469,26 @@ fn group(admin: &Admin, volume: &str, group: &Group) {
     let last = metrics.last_log_index.unwrap_or(0);
     let leads = admin.groups.is_followed(group);
     for (name, value) in [
-        ("ballast_raft_leader", flag(leads)),
+        ("ballast_raft_leader", f64::from(leads)),
         ("ballast_raft_term", metrics.current_term as f64),
         ("ballast_raft_last_log_index", last as f64),
         ("ballast_raft_applied_index", metrics.last_applied.map_or(0, |id| id.index) as f64),
         ("ballast_raft_retained_bytes", store.retained_bytes() as f64),
-        ("ballast_raft_suspect", flag(store.health() != Health::Good)),
-        ("ballast_raft_cramped", flag(store.lacks_space_for_resync())),
-        ("ballast_raft_mixed", flag(store.is_partly_resynced())),
+        ("ballast_raft_suspect", f64::from(store.health() != Health::Good)),
+        ("ballast_raft_cramped", f64::from(store.lacks_space_for_resync())),
+        ("ballast_raft_mixed", f64::from(store.is_partly_resynced())),
         (
             "ballast_raft_differing_blocks",
-            admin.repair.scrubs().of(Finding::Differing, store.id()).len() as f64,
+            admin.repair.scrubs.of(Finding::Differing, store.id()).len() as f64,
         ),
     ] {
         gauge!(name, "volume" => volume.to_owned()).set(value);
     }
     let membership = metrics.membership_config.membership();
     for (id, matched) in metrics.replication.iter().flatten() {
-        let Some(member) = membership.get_node(id).filter(|m| m.node != admin.config.node) else {
-            continue;
-        };
+        let other =
+            membership.get_node(id).filter(|member| member.node != admin.context.config.node);
+        let Some(member) = other else { continue };
         let peer = peer_name(admin, member.node);
         let lag = last.saturating_sub(matched.map_or(0, |id| id.index));
         let labels = [("volume", volume.to_owned()), ("peer", peer)];
@@ -508,14 +505,14 @@ fn backups(admin: &Admin) {
     let failing =
         state.backups().schedules().values().filter(|schedule| !schedule.problem.is_empty());
     let counts = [
-        schedules::overdue(&state, admin.env.wall_ms()).len(),
+        schedules::overdue(&state, admin.context.env.wall_ms()).len(),
         series().chain(left).map(|series| series.found.damaged as usize).sum(),
         series()
             .filter(|series| series.test.as_ref().is_some_and(|test| !test.problem.is_empty()))
             .count(),
         failing.count(),
         state.backups().open().count(),
-        standby::behind(&state, admin.env.wall_ms()).len(),
+        standby::behind(&state, admin.context.env.wall_ms()).len(),
         series().filter(|series| series.is_taken_over).count(),
         standby::takeovers(&state).count(),
     ];

@@ -16,15 +16,13 @@ use ballast_block::{DiskClass, GroupId, NodeId, NodeShard, ReplicaId, ShardId};
 use ballast_cluster::backups::calendar::time_zone;
 use ballast_cluster::health::{Observation, WatchV1};
 use ballast_cluster::{ClusterState, InTheWay, PoolState};
-use ballast_env::Env;
-use ballast_env::clock::Instant;
-use ballast_raft_store::pool::{Pool, RecoveryReport};
-use tokio::sync::watch;
+use ballast_env::clock::timeout;
 
+pub use self::accept_loss::LossNotAccepted;
+pub use self::level::{LevelNow, RiseError};
+pub use self::metrics::describe_metrics;
 use crate::cluster_group::{ClusterGroup, Members};
-use crate::config::NodeConfig;
 use crate::context::ShardContext;
-use crate::error::StartNodeError;
 use crate::groups::{Cover, Groups, NodeReportV1, ReportAskV1};
 use crate::hosts::Hosts;
 use crate::peers::calls::refused;
@@ -32,11 +30,6 @@ use crate::peers::connection::PeerError;
 use crate::peers::links::Links;
 use crate::repair::{Finding, Repair, Resyncs, ScrubNow};
 use crate::shards::PoolLevels;
-use crate::space::Space;
-
-pub use self::accept_loss::LossNotAccepted;
-pub use self::level::{LevelNow, RiseError};
-pub use self::metrics::describe_metrics;
 
 /// Longest that a node with a failed disk keeps running in order to report the failure.
 const FAILURE_REPORT_MAX: Duration = Duration::from_secs(2);
@@ -54,59 +47,35 @@ pub struct DiskNow {
 
 /// One shard's answers about itself. It asks the modules below.
 pub struct Admin {
-    env: Env,
-    config: Rc<NodeConfig>,
-    pool: Pool,
-    begun: Instant,
-    opened_in: Duration,
+    context: Rc<ShardContext>,
     /// What the migration of an old cluster was last found to wait for.
     migration_blockers: RefCell<Vec<InTheWay>>,
-    stands_in: Option<Rc<StartNodeError>>,
     disk: Cell<DiskNow>,
-
     watch: RefCell<Option<WatchV1>>,
-
-    recovery: RecoveryReport,
-    stopping: watch::Sender<bool>,
     levels: PoolLevels,
     links: Rc<Links>,
     cluster: Rc<ClusterGroup>,
-    space: Rc<Space>,
     groups: Rc<Groups>,
     repair: Rc<Repair>,
     hosts: Rc<Hosts>,
 }
 
 impl Admin {
-    #[allow(clippy::too_many_arguments, reason = "the top module asks all the others")]
     pub(crate) fn new(
-        context: &ShardContext,
+        context: &Rc<ShardContext>,
         levels: &PoolLevels,
-        links: &Rc<Links>,
-        cluster: &Rc<ClusterGroup>,
-        space: &Rc<Space>,
         groups: &Rc<Groups>,
         repair: &Rc<Repair>,
         hosts: &Rc<Hosts>,
     ) -> Rc<Self> {
         Rc::new(Self {
-            env: context.env.clone(),
-            config: context.config.clone(),
-            pool: context.pool.clone(),
-            begun: context.begun,
-            opened_in: context.opened_in,
+            context: context.clone(),
             migration_blockers: RefCell::default(),
-
-            stands_in: context.stands_in.clone(),
             disk: Cell::default(),
-
             watch: RefCell::default(),
-            recovery: context.recovery.clone(),
-            stopping: context.stopping.clone(),
             levels: levels.clone(),
-            links: links.clone(),
-            cluster: cluster.clone(),
-            space: space.clone(),
+            links: groups.links.clone(),
+            cluster: groups.cluster.clone(),
             groups: groups.clone(),
             repair: repair.clone(),
             hosts: hosts.clone(),
@@ -123,7 +92,7 @@ impl Admin {
 
     /// Whether this node serves: its pool is open and the cluster has accepted it.
     pub fn is_ready(&self) -> bool {
-        self.groups.is_accepted() && self.pool.failure().borrow().is_none()
+        self.groups.is_accepted() && self.context.pool.failure().borrow().is_none()
     }
 
     /// Whether this node has links to a majority of the cluster group. For shard 0.
@@ -137,19 +106,9 @@ impl Admin {
         self.links.reaches(node)
     }
 
-    /// Bytes that hosts' requests hold of the memory that they share.
-    pub fn request_memory_used(&self) -> usize {
-        self.hosts.request_memory().used()
-    }
-
     /// Why the cluster has permanently refused this node's pool, if it has.
     pub fn refused(&self) -> Option<String> {
         self.groups.refusal()
-    }
-
-    /// Whether this shard's report is passed on by shard 0: its pool is the one on record.
-    pub fn is_known_pool(&self) -> bool {
-        self.groups.is_known_pool()
     }
 
     /// Why the cluster has not accepted this start of the pool so far, if it has said.
@@ -160,14 +119,11 @@ impl Admin {
     /// Reports to the cluster that this node's pool has failed, so that other nodes show it. Best
     /// effort: the node is about to exit.
     pub async fn report_failure(&self) {
-        self.stopping.send_replace(true);
+        self.context.stopping.send_replace(true);
         let id = self.links.identity().pool;
         let Some(pool) = self.cluster.state().pool(id).copied() else { return };
-        tokio::select! {
-            biased;
-            _ = self.cluster.report_pool(&pool, PoolState::Failed) => {}
-            () = self.env.sleep(FAILURE_REPORT_MAX) => {}
-        }
+        let reported = self.cluster.report_pool(&pool, PoolState::Failed);
+        timeout(&self.context.env, FAILURE_REPORT_MAX, reported).await;
     }
 
     /// Reports the pool of another shard of this node as failed, so that other nodes show it and
@@ -176,7 +132,7 @@ impl Admin {
     pub async fn report_ended(&self, shard: ShardId) -> bool {
         let pools: Vec<_> = {
             let state = self.cluster_state();
-            let of_shard = state.pools_of(self.config.node, shard);
+            let of_shard = state.pools_of(self.context.config.node, shard);
             of_shard.filter(|pool| pool.state == PoolState::Ok).copied().collect()
         };
         for pool in pools {
@@ -189,7 +145,8 @@ impl Admin {
 
     /// Begins an observation with what this node knows without asking.
     pub fn observation(&self) -> Observation {
-        Observation::new(self.config.node, self.members().count(), self.cluster_state().clone())
+        let own = self.context.config.node;
+        Observation::new(own, self.members().count(), self.cluster_state().clone())
     }
 
     /// The state, with the reports that this shard collects (`crates/node/src/groups/report.rs`).
@@ -208,7 +165,7 @@ impl Admin {
     /// Answers a peer that asks for the report of this shard, or of another of this node.
     pub(crate) async fn answer_report(&self, ask: ReportAskV1) -> Result<NodeReportV1, PeerError> {
         let Some(shard) = ask.shard.map(ShardId) else { return Ok(self.report(ask.cover())) };
-        let report = self.groups.report_of(self.config.node.at(shard), ask.cover()).await;
+        let report = self.groups.report_of(self.context.config.node.at(shard), ask.cover()).await;
         report.ok_or_else(|| refused(format!("{shard} does not serve")))
     }
 
@@ -217,37 +174,39 @@ impl Admin {
         for replica in
             report.replicas.iter_mut().filter(|replica| replica.group_id != GroupId::CLUSTER.0)
         {
-            replica.rebuilds = self.repair.rebuilds_of(GroupId(replica.group_id));
-            replica.stalls = self.repair.stalls_of(GroupId(replica.group_id));
-            let found =
-                |finding| self.repair.scrubs().of(finding, ReplicaId(replica.replica)).len() as u64;
-            let (differing, unrepaired) = (found(Finding::Differing), found(Finding::Unrepaired));
-            let unserved = self.groups.unserved().count(GroupId(replica.group_id));
-            (replica.differing, replica.unrepaired) = (differing, unrepaired.max(unserved));
+            let (group_id, id) = (GroupId(replica.group_id), ReplicaId(replica.replica));
+            replica.rebuilds = self.repair.rebuilds_of(group_id);
+            replica.stalls = self.links.transfers.stalled(group_id, self.context.env.now());
+            let found = |finding| self.repair.scrubs.of(finding, id).len() as u64;
+            replica.differing = found(Finding::Differing);
+            replica.unrepaired =
+                found(Finding::Unrepaired).max(self.groups.unserved.count(group_id));
         }
-        if let Some(error) = &self.stands_in {
+        if let Some(error) = &self.context.stands_in {
             report.pool_failure = error.to_string();
         }
         report.watch = self.watch.borrow().clone();
         let disk = self.disk.get();
         report.pool_in_memory = disk.is_in_memory;
-        let geometry = self.pool.segments().geometry();
+        let geometry = self.context.pool.segments().geometry();
         report.pool_unused = geometry.growth_to(disk.bytes);
         report.pool_outgrown = geometry.is_outgrown_by(disk.bytes);
-        report.write_micros = self.pool.symptoms().write_time.map(|time| time.as_micros() as u64);
+        report.write_micros =
+            self.context.pool.symptoms().write_time.map(|time| time.as_micros() as u64);
         report.nbd_addresses = self.hosts.nbd_addresses().iter().map(ToString::to_string).collect();
         report.nvme_address = self.hosts.nvme_portal();
         if cover == Cover::All && self.cluster.member().is_some() {
-            let security = report.security.insert(self.config.security.report(report.wall_ms));
-            security.exposure = Some(self.config.exposure.clone());
+            let security =
+                report.security.insert(self.context.config.security.report(report.wall_ms));
+            security.exposure = Some(self.context.config.exposure.clone());
             let state = self.cluster_state();
             let zones = state.backups().schedules().values().map(|schedule| schedule.zone.clone());
             report.zones_missing = zones.filter(|zone| time_zone(zone).is_none()).collect();
         }
         if matches!(cover, Cover::All | Cover::NODE) && self.groups.place().shard == ShardId(0) {
             report.keys =
-                self.config.keys.keys().iter().map(|key| key.id().clone().into()).collect();
-            report.key_problems = self.config.keys.problems();
+                self.context.config.keys.keys().iter().map(|key| key.id().clone().into()).collect();
+            report.key_problems = self.context.config.keys.problems();
         }
         report
     }
@@ -273,10 +232,5 @@ impl Admin {
     /// Resyncs since the start.
     pub fn resyncs(&self) -> Resyncs {
         self.repair.resyncs()
-    }
-
-    /// Bytes that wait in the longest queue to a peer.
-    pub fn peer_queue_bytes(&self) -> u64 {
-        self.links.queued_bytes_max() as u64
     }
 }

@@ -11,7 +11,7 @@ use crate::security::DATES_CHECKED_EVERY;
 impl Admin {
     /// What new hosts of a lease connect with; `None` if this node lacks their key.
     pub fn lease_secrets(&self, subsystem: Subsystem) -> Option<LeaseSecrets> {
-        LeaseSecrets::all(&self.config.keys, &subsystem.to_string()).into_iter().next()
+        LeaseSecrets::all(&self.context.config.keys, &subsystem.to_string()).into_iter().next()
     }
 }
 
@@ -19,7 +19,7 @@ impl Admin {
 pub(crate) async fn run_rules(admin: Rc<Admin>) {
     let mut changes = admin.cluster.changes();
     loop {
-        admin.config.security.set_rules(admin.cluster_state().security());
+        admin.context.config.security.set_rules(admin.cluster_state().security());
         if !changes.next().await {
             return;
         }
@@ -29,8 +29,9 @@ pub(crate) async fn run_rules(admin: Rc<Admin>) {
 /// On shard 0: ends the hosts' connections that their certificates' dates no longer allow. It
 /// polls, because the wall clock may jump.
 pub(crate) async fn run_dates(admin: Rc<Admin>) {
-    while admin.config.security.certificates().is_some() {
-        admin.env.sleep(DATES_CHECKED_EVERY).await;
-        admin.config.security.withdraw_outdated(&admin.cluster_state(), admin.env.wall_ms());
+    let (env, security) = (&admin.context.env, &admin.context.config.security);
+    while security.certificates().is_some() {
+        env.sleep(DATES_CHECKED_EVERY).await;
+        security.withdraw_outdated(&admin.cluster_state(), env.wall_ms());
     }
 }

@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::ClusterGroup;
 use super::member::{PROPOSE_MAX, ProposeClusterError};
 use crate::config::NodeConfig;
+use crate::context::ShardContext;
 use crate::shards::Proposal;
 
 pub struct ClusterCopy {
@@ -33,13 +34,13 @@ struct Held {
 impl ClusterCopy {
     /// Waits until shard 0 has published the state from its pool; `None` if shard 0 stops first.
     pub(crate) async fn open(
-        env: Env,
-        config: Rc<NodeConfig>,
+        context: &ShardContext,
         mut published: watch::Receiver<Arc<ClusterState>>,
         proposals: mpsc::Sender<Proposal>,
     ) -> Option<Self> {
         published.changed().await.ok()?;
         let state = published.borrow_and_update().clone();
+        let (env, config) = (context.env.clone(), context.config.clone());
         Some(Self { env, config, held: RefCell::new(Held { published, state }), proposals })
     }
 
@@ -81,8 +82,7 @@ impl ClusterGroup {
     /// shard 0 stops serving, which takes the other shards out of the cluster too.
     pub(crate) async fn serve_other_shards(
         self: Rc<Self>,
-        env: Env,
-        mut stopping: watch::Receiver<bool>,
+        context: &ShardContext,
         publish: watch::Sender<Arc<ClusterState>>,
         mut proposals: mpsc::Receiver<Proposal>,
     ) {
@@ -91,8 +91,7 @@ impl ClusterGroup {
         }
         let publish = Rc::new(publish);
         publish.send_replace(Arc::new(self.state().clone()));
-        let mut changes = self.changes();
-
+        let (mut stopping, mut changes) = (context.stopping.subscribe(), self.changes());
         loop {
             let proposal = tokio::select! {
                 biased;
@@ -106,7 +105,7 @@ impl ClusterGroup {
             publish_state(&self, &publish);
             if let Some(Proposal { command, reply }) = proposal {
                 let (cluster, publish) = (self.clone(), Rc::downgrade(&publish));
-                env.spawn(async move {
+                context.env.spawn(async move {
                     let proposed = cluster.propose(&command).await;
                     if let Some(publish) = publish.upgrade() {
                         publish_state(&cluster, &publish);

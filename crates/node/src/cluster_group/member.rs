@@ -5,21 +5,21 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{NodeId, NodeShard, ReplicaId, ShardId};
+use ballast_block::{ClusterId, NodeId, NodeShard, ReplicaId, Sequence, ShardId};
 use ballast_cluster::pools::PoolCommand;
 use ballast_cluster::{ClusterCommand, ClusterState, Command, Reply};
 use ballast_env::Env;
 use ballast_env::clock::timeout;
-use ballast_raft_store::entry::Command as LogCommand;
+use ballast_raft_store::entry::{Body, Command as LogCommand};
 use ballast_raft_store::replica::Replica;
 use ballast_raft_store::types::{ApplyReply, Member};
+use ballast_volume::raft::machine::{Decision, DecodeStateError, Machine};
 use ballast_volume::raft::{Group, ProposeError, StartGroupError};
 use bytes::Bytes;
 use prost::Message;
 use thiserror::Error;
 
 use super::Members;
-use super::machine::ClusterMachine;
 use crate::config::NodeConfig;
 use crate::context::{ShardContext, checkpoint_of};
 use crate::peers::calls::Callee;
@@ -27,7 +27,6 @@ use crate::peers::leader_search::{Backoff, Candidates, LeaderSearch};
 use crate::peers::links::Links;
 use crate::peers::raft_net::RaftNet;
 use crate::peers::redirect::Redirect;
-use crate::peers::transfers::Transfers;
 
 /// Longest wait for a cluster command before its caller is told that there is no quorum.
 pub const PROPOSE_MAX: Duration = Duration::from_secs(10);
@@ -83,7 +82,7 @@ pub enum ProposeClusterError {
 pub struct ClusterMember {
     env: Env,
     links: Rc<Links>,
-    group: Group,
+    pub(crate) group: Group,
     machine: Rc<RefCell<ClusterMachine>>,
     pub(super) config: Rc<NodeConfig>,
 }
@@ -92,21 +91,16 @@ impl ClusterMember {
     pub(crate) async fn start(
         context: &ShardContext,
         links: &Rc<Links>,
-        transfers: &Rc<Transfers>,
         replica: Replica,
     ) -> Result<Self, StartGroupError> {
         let ShardContext { env, config, pool, .. } = context;
-        let net = RaftNet::new(links, transfers, replica.clone(), ShardId(0));
+        let net = RaftNet::new(links, replica.clone(), ShardId(0));
         let machine = Rc::new(RefCell::new(ClusterMachine::new(config.cluster)));
         let checkpoint = checkpoint_of(pool);
         let group =
             Group::start(env.clone(), replica, machine.clone(), net, config.raft, checkpoint)
                 .await?;
         Ok(Self { env: env.clone(), links: links.clone(), group, machine, config: config.clone() })
-    }
-
-    pub fn group(&self) -> &Group {
-        &self.group
     }
 
     /// The state as applied here; may be behind the leader's.
@@ -204,6 +198,61 @@ impl ClusterMember {
             (id, ApplyReply::Control(bytes)) => Ok(ClusterCallV1 { bytes, index: id.index }),
             (id, reply) => unreachable!("control entry {id} was answered {reply}"),
         }
+    }
+}
+
+/// The cluster's state as the state machine of a Raft group.
+pub struct ClusterMachine {
+    founding: ClusterId,
+    state: ClusterState,
+}
+
+impl ClusterMachine {
+    pub fn new(cluster: ClusterId) -> Self {
+        Self { founding: cluster, state: ClusterState::new(cluster) }
+    }
+
+    /// As of the last command.
+    pub(crate) fn state(&self) -> &ClusterState {
+        &self.state
+    }
+}
+
+impl Machine for ClusterMachine {
+    fn decide(&mut self, command: &LogCommand) -> Decision {
+        let Body::Control(bytes) = &command.body else {
+            return Decision::Halt("the cluster group holds no blocks: the log is damaged".into());
+        };
+        match Command::decode(bytes) {
+            Ok(command) => {
+                let reply = self.state.apply(command);
+                Decision::Nothing(ApplyReply::Control(reply.encode().into()))
+            }
+            Err(error) => Decision::Halt(error.to_string()),
+        }
+    }
+
+    fn encode(&self) -> Bytes {
+        self.state.encode().into()
+    }
+
+    fn restore(&mut self, state: &[u8]) -> Result<(), DecodeStateError> {
+        self.state = if state.is_empty() {
+            ClusterState::new(self.founding)
+        } else {
+            ClusterState::decode(state).map_err(|error| DecodeStateError(error.to_string()))?
+        };
+        Ok(())
+    }
+
+    fn sequence(&self) -> Sequence {
+        Sequence(0)
+    }
+
+    /// The lost write may have given out ids and epochs, so the state skips some, as in a recovery.
+    fn after_accepted_loss(&mut self) {
+        let generation = self.state.generation() + 1;
+        self.state.apply(ClusterCommand::Recover { generation, lost: Default::default() }.into());
     }
 }
 

@@ -3,7 +3,6 @@
 
 mod copy;
 pub(crate) mod inquiries;
-mod machine;
 mod member;
 mod members;
 
@@ -22,9 +21,10 @@ use ballast_volume::raft::Group;
 use tokio::sync::watch;
 
 pub(crate) use self::copy::ClusterCopy;
-pub(crate) use self::machine::ClusterMachine;
 pub use self::member::ProposeClusterError;
-pub(crate) use self::member::{ClusterCallV1, ClusterFoundingV1, ClusterMember, cluster_replica};
+pub(crate) use self::member::{
+    ClusterCallV1, ClusterFoundingV1, ClusterMachine, ClusterMember, cluster_replica,
+};
 pub use self::members::Members;
 use crate::config::NodeConfig;
 
@@ -68,7 +68,7 @@ impl ClusterGroup {
 
     /// The member's Raft group, on shard 0.
     pub fn group(&self) -> Option<&Group> {
-        self.member().map(ClusterMember::group)
+        self.member().map(|member| &member.group)
     }
 
     /// The state as known here; may be behind the leader's.
@@ -98,7 +98,7 @@ impl ClusterGroup {
 
     pub(crate) fn changes(&self) -> Changes {
         match self {
-            Self::Member(member) => Changes::Applied(member.group().applied()),
+            Self::Member(member) => Changes::Applied(member.group.applied()),
             Self::Copy(copy) => Changes::Published(copy.published()),
         }
     }

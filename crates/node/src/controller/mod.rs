@@ -105,7 +105,6 @@ impl Schedule {
 }
 
 /// Runs the controllers of one shard, each in the task that awaits it.
-#[derive(Clone)]
 pub struct Runner {
     env: Env,
     cluster: Rc<ClusterGroup>,
@@ -129,7 +128,7 @@ impl Runner {
         let Schedule { follows_state, first_pass_after, full_pass_every, .. } = C::SCHEDULE;
         let (mut stopping, mut changes) = (stopping.subscribe(), cluster.changes());
         let mut queue = WorkQueue::new(triggers, full_pass_every);
-        queue.set_full_pass_at(env.now().after(first_pass_after));
+        queue.full_pass_at = env.now().after(first_pass_after);
         let (mut timetable, mut running) = (Timetable::new(C::SCHEDULE), FuturesUnordered::new());
         loop {
             let now = env.now();
@@ -154,7 +153,7 @@ impl Runner {
                     timetable.finish(key, memory, requeue, env.now());
                 }
             }
-            let full_pass_at = queue.full_pass_at();
+            let full_pass_at = queue.full_pass_at;
             let wake_at = timetable.next_start().map_or(full_pass_at, |at| at.min(full_pass_at));
             tokio::select! {
                 biased;

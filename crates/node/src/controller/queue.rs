@@ -42,8 +42,9 @@ pub(crate) struct WorkQueue<K> {
     triggers: Rc<Triggers<K>>,
     /// The state that [`Self::note_state`] saw last.
     seen: Option<ClusterState>,
-    full_pass_every: Duration,
-    full_pass_at: Instant,
+    /// A change counts from the next full pass on.
+    pub(crate) full_pass_every: Duration,
+    pub(crate) full_pass_at: Instant,
 }
 
 impl<K: Ord> WorkQueue<K> {
@@ -69,19 +70,6 @@ impl<K: Ord> WorkQueue<K> {
 
     pub(crate) async fn until_triggered(&self) {
         self.triggers.added.notified().await;
-    }
-
-    pub(crate) fn full_pass_at(&self) -> Instant {
-        self.full_pass_at
-    }
-
-    pub(crate) fn set_full_pass_at(&mut self, at: Instant) {
-        self.full_pass_at = at;
-    }
-
-    /// Sets the time between full passes, from the next one on.
-    pub(crate) fn set_full_pass_every(&mut self, interval: Duration) {
-        self.full_pass_every = interval;
     }
 
     /// Empties the queue for a round.

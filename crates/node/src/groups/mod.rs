@@ -30,6 +30,9 @@ use std::time::Duration;
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::{GroupId, NodeId, NodeShard, ReplicaId, Sequence, ShardId};
+pub use ballast_cluster::health::{
+    NodeReportV1, RebuildV1, ReplicaReportV1, RewriteReportV1, StallV1, WriterV1,
+};
 use ballast_cluster::{ClusterState, Replica};
 use ballast_env::Env;
 use ballast_env::clock::{Instant, timeout};
@@ -57,7 +60,7 @@ pub(crate) use self::raft_server::DIVERGED;
 pub use self::report::Cover;
 pub(crate) use self::report::ReportAskV1;
 pub(crate) use self::round_robin::RoundRobin;
-pub(crate) use self::snapshots::flattening::{DeepClones, DeletedBases};
+pub(crate) use self::snapshots::flattening::{FlattenReason, Flattening};
 use self::snapshots::holds::Reservations;
 pub use self::snapshots::holds::{Held, Leader};
 pub use self::snapshots::queries::ChangedAskV1;
@@ -69,12 +72,7 @@ use crate::context::ShardContext;
 use crate::controller::{Due, Triggers, WorkQueue};
 use crate::limits::PIN_WAIT_MS_MAX;
 use crate::peers::links::Links;
-use crate::peers::transfers::Transfers;
 use crate::space::Space;
-
-pub use ballast_cluster::health::{
-    NodeReportV1, RebuildV1, ReplicaReportV1, RewriteReportV1, StallV1, WriterV1,
-};
 
 pub struct Groups {
     env: Env,
@@ -83,10 +81,9 @@ pub struct Groups {
     pool: Pool,
     buffers: BufferPool,
     stopping: watch::Sender<bool>,
-    links: Rc<Links>,
-    transfers: Rc<Transfers>,
-    cluster: Rc<ClusterGroup>,
-    space: Rc<Space>,
+    pub(crate) links: Rc<Links>,
+    pub(crate) cluster: Rc<ClusterGroup>,
+    pub(crate) space: Rc<Space>,
     volume_groups: RefCell<BTreeMap<GroupId, VolumeGroup>>,
     /// The volume groups that are awake, and some that have since fallen asleep or stopped.
     woken: Rc<RefCell<BTreeSet<GroupId>>>,
@@ -99,14 +96,14 @@ pub struct Groups {
     subscribers: RefCell<Vec<Rc<Triggers<GroupId>>>>,
     /// When the volumes that are led here were last counted, and how many they were.
     led: Cell<Option<(Instant, u64)>>,
-    held_leads: leadership::HeldLeads,
+    pub(crate) held_leads: leadership::HeldLeads,
     doubts: doubt::Doubts,
     reservations: Reservations,
     /// The replicas that the pool fails to create: since when, and why.
     not_created: RefCell<BTreeMap<ReplicaId, (Instant, String)>>,
     /// Blocks that a read found damaged, and no other replica supplied.
-    unserved: Unserved,
-    attachments: Attachments,
+    pub(crate) unserved: Unserved,
+    pub(crate) attachments: Attachments,
     registration: Registration,
 }
 
@@ -114,7 +111,6 @@ impl Groups {
     pub(crate) fn new(
         context: &ShardContext,
         links: &Rc<Links>,
-        transfers: &Rc<Transfers>,
         cluster: &Rc<ClusterGroup>,
         space: &Rc<Space>,
     ) -> Rc<Self> {
@@ -126,7 +122,6 @@ impl Groups {
             buffers: context.buffers.clone(),
             stopping: context.stopping.clone(),
             links: links.clone(),
-            transfers: transfers.clone(),
             cluster: cluster.clone(),
             space: space.clone(),
             volume_groups: RefCell::default(),
@@ -192,11 +187,6 @@ impl Groups {
 
     fn running_ids(&self) -> Vec<GroupId> {
         self.volume_groups.borrow().keys().copied().collect()
-    }
-
-    /// How many buffers have been allocated for hosts' and peers' data.
-    pub(crate) fn buffers_made(&self) -> u64 {
-        self.buffers.made()
     }
 
     /// Stops a volume's member, if it runs. Its replica stays on the pool.

@@ -122,7 +122,7 @@ impl Groups {
             report.size = state.size();
             report.rewrite = member.progress().map(rewrite_report);
             report.key = keys::report(self, member);
-            let waits = self.space.table().waits(member.group_id(), self.env.now());
+            let waits = self.space.table.waits(member.group_id(), self.env.now());
             report.waits_ms = waits.as_millis() as u64;
             let writer = |writer: Writer| WriterV1 {
                 node: writer.node.0,
@@ -183,7 +183,8 @@ impl Groups {
     /// The report of another shard, if it answers. Shard 0 asks through shard 0 of the other node,
     /// unless it has a link to `place` anyway.
     pub(crate) async fn report_of(&self, place: NodeShard, cover: Cover) -> Option<NodeReportV1> {
-        let mut ask = ReportAskV1::from(cover);
+        let only_group = if let Cover::Group(id) = cover { Some(id.0) } else { None };
+        let mut ask = ReportAskV1 { only_group, shard: None };
         if place.node == self.config.node {
             return self.links.ask_sibling((place.shard, GroupId(0)), &ask, REPORT_MAX).await;
         }
@@ -275,15 +276,6 @@ pub(crate) struct ReportAskV1 {
     /// Another shard of the receiver's node, which is to be asked in its place.
     #[prost(uint32, optional, tag = "2")]
     pub(crate) shard: Option<u32>,
-}
-
-impl From<Cover> for ReportAskV1 {
-    fn from(cover: Cover) -> Self {
-        match cover {
-            Cover::All => Self { only_group: None, shard: None },
-            Cover::Group(id) => Self { only_group: Some(id.0), shard: None },
-        }
-    }
 }
 
 impl ReportAskV1 {

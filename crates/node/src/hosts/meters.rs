@@ -34,9 +34,9 @@ pub const BUCKET_BOUNDS_US: [u64; 12] =
 #[derive(Default)]
 pub(crate) struct Times {
     buckets: [Cell<u64>; BUCKET_BOUNDS_US.len() + 1],
-    total: Cell<Duration>,
+    pub(crate) total: Cell<Duration>,
     /// Covered by those that succeeded.
-    bytes: Cell<u64>,
+    pub(crate) bytes: Cell<u64>,
 }
 
 impl Times {
@@ -52,16 +52,8 @@ impl Times {
         self.total.take();
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes.get()
-    }
-
     pub(crate) fn buckets(&self) -> [u64; BUCKET_BOUNDS_US.len() + 1] {
         self.buckets.each_ref().map(Cell::get)
-    }
-
-    pub(crate) fn total(&self) -> Duration {
-        self.total.get()
     }
 }
 
@@ -167,10 +159,10 @@ mod tests {
         let meters = Meters::default();
         let first = meters.volume(GroupId(1));
         meters.note(&first, (1, 4096), true, Duration::from_micros(300));
-        assert_eq!(meters.volume(GroupId(1)).times[1].bytes(), 4096);
+        assert_eq!(meters.volume(GroupId(1)).times[1].bytes.get(), 4096);
         drop(first);
         let next = meters.volume(GroupId(1));
-        assert_eq!((next.times[1].bytes(), next.times[1].buckets()), (0, [0; 13]));
+        assert_eq!((next.times[1].bytes.get(), next.times[1].buckets()), (0, [0; 13]));
         assert_eq!(next.bytes[1].get(), 4096);
     }
 }

@@ -16,28 +16,27 @@ mod socket;
 mod throttle;
 
 use std::cell::{Cell, RefCell};
-use std::future::Future;
 use std::rc::Rc;
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::{ByteRange, Epoch, GroupId, ShardId, SnapshotId};
 use ballast_cluster::Volume;
+use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_env::network::Address;
-use ballast_env::{AnyListener, Env};
 use ballast_raft_store::entry::Origin;
 use ballast_session::RequestMemory;
 use ballast_volume::operation::{ExecuteError, Operation, OperationReply};
 use ballast_volume::volume_group::VolumeGroup;
 use futures_util::{Stream, StreamExt};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 pub use self::client::job::JobClient;
 pub use self::meters::BUCKET_BOUNDS_US;
 use self::meters::Meters;
 pub(crate) use self::meters::{KINDS, Times};
+use self::nbd::exports::SizesTold;
 use self::nbd::sessions::Sessions;
-use self::nbd::sizes::SizesTold;
 pub(crate) use self::nvme::{OpenPathsV1, PortalAskV1};
 use self::operate::{OperateV1, SnapshotQuery};
 use self::repeats::Repeats;
@@ -51,7 +50,9 @@ use crate::pace::Pace;
 use crate::peers::connection::PeerError;
 use crate::peers::links::Links;
 use crate::peers::wire::Frame;
-use crate::shards::ShardChannels;
+
+/// Requests of one shard to open an NVMe path that run at a time: each may wake a volume.
+const NVME_PATHS_OPENING_MAX: usize = 32;
 
 pub struct Hosts {
     env: Env,
@@ -59,72 +60,55 @@ pub struct Hosts {
     shard: ShardId,
     buffers: BufferPool,
     stopping: watch::Sender<bool>,
-    channels: Rc<ShardChannels>,
     links: Rc<Links>,
     cluster: Rc<ClusterGroup>,
     groups: Rc<Groups>,
     pace: Rc<Pace>,
-    meters: Meters,
-    throttles: Rc<Throttles>,
+    pub(crate) meters: Meters,
+    throttles: Throttles,
     repeats: Repeats,
     nbd_connections: Cell<usize>,
     nbd_sessions: Sessions,
     nbd_sizes: SizesTold,
     closed: Notify,
     nvme: nvme::Paths,
-    request_memory: Rc<RequestMemory>,
+    /// Bounds the requests to open an NVMe path: a node that ends may leave a thousand volumes.
+    nvme_opening: Semaphore,
+    pub request_memory: Rc<RequestMemory>,
     nbd_addresses: RefCell<Vec<Address>>,
 }
 
 impl Hosts {
-    pub(crate) fn new(
-        context: &ShardContext,
-        channels: &Rc<ShardChannels>,
-        links: &Rc<Links>,
-        cluster: &Rc<ClusterGroup>,
-        groups: &Rc<Groups>,
-    ) -> Rc<Self> {
+    pub(crate) fn new(context: &ShardContext, groups: &Rc<Groups>) -> Rc<Self> {
         Rc::new(Self {
             env: context.env.clone(),
             config: context.config.clone(),
             shard: context.shard,
             buffers: context.buffers.clone(),
             stopping: context.stopping.clone(),
-            channels: channels.clone(),
-            links: links.clone(),
-            cluster: cluster.clone(),
+            links: groups.links.clone(),
+            cluster: groups.cluster.clone(),
             groups: groups.clone(),
             pace: context.pace.clone(),
             meters: Meters::default(),
-            throttles: Rc::default(),
+            throttles: Throttles::default(),
             repeats: Repeats::default(),
             nbd_connections: Cell::new(0),
             nbd_sessions: RefCell::default(),
             nbd_sizes: SizesTold::default(),
             closed: Notify::new(),
             nvme: nvme::Paths::default(),
+            nvme_opening: Semaphore::new(NVME_PATHS_OPENING_MAX),
             request_memory: RequestMemory::new(context.config.request_memory),
             nbd_addresses: RefCell::default(),
         })
     }
 
-    pub(crate) fn serve_nbd(
-        self: &Rc<Self>,
-        listener: AnyListener,
-    ) -> impl Future<Output = ()> + use<> {
-        self.nbd_addresses.borrow_mut().push(listener.address());
-        nbd::accept(self.clone(), listener)
-    }
-
     /// Waits until all client connections are closed, for at most `CLOSING_MAX`.
     pub(crate) async fn all_closed(&self) {
         let closed = async {
-            loop {
-                let next = self.closed.notified();
-                if self.nbd_connections.get() + self.nvme.connections() == 0 {
-                    return;
-                }
-                next.await;
+            while self.nbd_connections.get() + self.nvme.connections.get() > 0 {
+                self.closed.notified().await;
             }
         };
         timeout(&self.env, CLOSING_MAX, closed).await;
@@ -143,23 +127,15 @@ impl Hosts {
     /// The other shard of this node that should serve a volume's new host, if it can take one.
     fn better_shard(&self, volume: &Volume) -> Option<ShardId> {
         let shard = self.cluster.state().shard_for(self.config.node, &volume.part);
-        (shard != self.shard && self.channels.reserve(shard).is_ok()).then_some(shard)
+        (shard != self.shard && self.links.channels.reserve(shard).is_ok()).then_some(shard)
     }
 
     /// The shard that a volume's new host must wait for. Served from here, its requests would be
     /// forwarded for as long as it stays.
     fn awaited_shard(&self, volume: &Volume) -> Option<ShardId> {
         let shard = self.cluster.state().shard_for(self.config.node, &volume.part);
-        let is_starting = shard != self.shard && self.channels.is_starting(shard);
+        let is_starting = shard != self.shard && self.links.channels.is_starting(shard);
         is_starting.then_some(shard)
-    }
-
-    pub(crate) fn meters(&self) -> &Meters {
-        &self.meters
-    }
-
-    pub(crate) fn request_memory(&self) -> &RequestMemory {
-        &self.request_memory
     }
 
     /// Runs an operation that another node routed here, if this node leads the volume, or any
@@ -236,6 +212,26 @@ impl Hosts {
             SnapshotQuery::Read(range) => member.read_snapshot(snapshot, range).await,
             SnapshotQuery::Status(range) => member.snapshot_status(snapshot, range).await,
         }
+    }
+}
+
+/// Counts a connection against its limit until dropped. A node that stops waits for that.
+struct Counted {
+    hosts: Rc<Hosts>,
+    count: fn(&Hosts) -> &Cell<usize>,
+}
+
+impl Counted {
+    fn new(hosts: &Rc<Hosts>, count: fn(&Hosts) -> &Cell<usize>) -> Self {
+        count(hosts).update(|open| open + 1);
+        Self { hosts: hosts.clone(), count }
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        (self.count)(&self.hosts).update(|open| open - 1);
+        self.hosts.closed.notify_waiters();
     }
 }
 

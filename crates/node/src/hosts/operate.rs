@@ -18,7 +18,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::peers::connection::PeerError;
-use crate::peers::redirect::{decode_hint, encode_hint};
+use crate::peers::redirect::{DONE, NOT_LEADER, UNAVAILABLE, decode_hint, encode_hint};
 
 const READ: u32 = 1;
 const WRITE: u32 = 2;
@@ -30,9 +30,6 @@ const SNAPSHOT_READ: u32 = 6;
 const SNAPSHOT_STATUS: u32 = 7;
 const READER_READ: u32 = 8;
 
-const DONE: u32 = 0;
-const NOT_LEADER: u32 = 1;
-const STOPPED: u32 = 2;
 const NOT_ADMITTED_YET: u32 = 3;
 
 /// Final errors and their codes; frozen.
@@ -266,7 +263,7 @@ pub fn encode_reply(
             reply.code = NOT_LEADER;
             reply.hint = encode_hint(hint);
         }
-        Err(ExecuteError::Stopped) => reply.code = STOPPED,
+        Err(ExecuteError::Stopped) => reply.code = UNAVAILABLE,
         Err(ExecuteError::NotAdmittedYet) => reply.code = NOT_ADMITTED_YET,
         Err(ExecuteError::Failed(error)) => {
             let found = ERRORS.iter().find(|(_, known)| *known == error);
@@ -284,10 +281,8 @@ pub fn decode_reply(
 ) -> Result<OperationReply, ExecuteError> {
     match reply.code {
         DONE => {}
-        NOT_LEADER => {
-            return Err(ExecuteError::NotLeader { hint: decode_hint(reply.hint) });
-        }
-        STOPPED => return Err(ExecuteError::Stopped),
+        NOT_LEADER => return Err(ExecuteError::NotLeader { hint: decode_hint(reply.hint) }),
+        UNAVAILABLE => return Err(ExecuteError::Stopped),
         NOT_ADMITTED_YET => return Err(ExecuteError::NotAdmittedYet),
         code => {
             let found = ERRORS.into_iter().find(|&(known, _)| known == code);

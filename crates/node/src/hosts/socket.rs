@@ -12,7 +12,9 @@ use std::time::Duration;
 use ballast_block::command::ReadPart;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{IoError, IoReply};
-use ballast_env::Env;
+use ballast_env::clock::timeout;
+use ballast_env::{AnyListener, AnyStream, Env};
+use ballast_secure::Secured;
 use ballast_session::ReplyQueue;
 use bytes::Buf;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -21,7 +23,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 const CONNECTION_QUANTUM_BYTES: usize = 256 << 10;
 
 /// Pause after a failed accept, for example when file descriptors have run out.
-pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a client has to read its last replies and close its side before it is cut off.
 pub(super) const CLOSING_MAX: Duration = Duration::from_secs(1);
@@ -31,6 +33,17 @@ const UNREAD_BYTES: usize = 16 << 10;
 
 /// Starting or ending a command takes about as long as moving so many bytes.
 const COMMAND_STEP_BYTES: usize = 8 << 10;
+
+/// Returns the next connection and its address. `whom` names the clients in the log.
+pub(super) async fn accept(env: &Env, listener: &AnyListener, whom: &str) -> (AnyStream, String) {
+    loop {
+        match listener.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => tracing::warn!(%error, "can't accept {whom}"),
+        }
+        env.sleep(ACCEPT_PAUSE).await;
+    }
+}
 
 /// Bounds how long a busy connection has its shard's thread. While it runs, no other volume's
 /// socket or disk is polled.
@@ -146,15 +159,16 @@ pub(super) async fn flush<S: AsyncWrite + Unpin>(
 
 /// Sends the pending replies, shuts down the write side, and waits for the client to close. Closing
 /// a socket with unread input would discard replies that are still in transit.
-pub(super) async fn close<S>(mut stream: S, replies: &mut ReplyQueue) -> io::Result<()>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    flush(&mut stream, replies).await?;
-    stream.shutdown().await?;
-    let mut unread = vec![0; UNREAD_BYTES];
-    while stream.read(&mut unread).await? > 0 {}
-    Ok(())
+pub(super) async fn close(env: &Env, mut stream: Secured<AnyStream>, replies: &mut ReplyQueue) {
+    let closed = async move {
+        flush(&mut stream, replies).await?;
+        stream.shutdown().await?;
+        let mut unread = vec![0; UNREAD_BYTES];
+        while stream.read(&mut unread).await? > 0 {}
+        io::Result::Ok(())
+    };
+    // Ignore errors: a client that has gone needs no replies.
+    timeout(env, CLOSING_MAX, closed).await;
 }
 
 #[cfg(test)]

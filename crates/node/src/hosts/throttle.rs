@@ -13,14 +13,12 @@ use std::time::Duration;
 use ballast_block::attributes::{Limits, Rate};
 use ballast_block::{Epoch, GroupId, IoCommand};
 use ballast_cluster::Volume;
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 use futures_util::future::{FutureExt, LocalBoxFuture};
 
 use super::Hosts;
 use super::meters::VolumeMeter;
-use crate::cluster_group::ClusterGroup;
 
 /// How often a waiting connection looks whether the limits have changed.
 const RECHECK: Duration = Duration::from_millis(200);
@@ -38,14 +36,11 @@ const SLACK: Duration = Duration::from_millis(100);
 /// A volume, and one of its leases. Hosts without a lease count as one.
 type Holder = (GroupId, Option<Epoch>);
 
-#[derive(Default)]
-pub(super) struct Throttles(RefCell<BTreeMap<Holder, Weak<Throttle>>>);
+pub(super) type Throttles = RefCell<BTreeMap<Holder, Weak<Throttle>>>;
 
 /// What the connections of one lease may still do.
 pub(super) struct Throttle {
-    env: Env,
-    cluster: Rc<ClusterGroup>,
-    all: Rc<Throttles>,
+    hosts: Rc<Hosts>,
     holder: Holder,
     meter: Rc<VolumeMeter>,
     /// The limits, and the revision of the cluster's state that they are from.
@@ -60,16 +55,14 @@ pub(super) struct Throttle {
 
 impl Throttle {
     /// The lease's throttle, which lasts for as long as one of its clients.
-    pub(super) fn of(hosts: &Hosts, holder: Holder) -> Rc<Self> {
-        let known = hosts.throttles.0.borrow().get(&holder).and_then(Weak::upgrade);
+    pub(super) fn of(hosts: &Rc<Hosts>, holder: Holder) -> Rc<Self> {
+        let known = hosts.throttles.borrow().get(&holder).and_then(Weak::upgrade);
         if let Some(known) = known.filter(|_| !hosts.env.is_planted(PlantedBug::LimitPerConnection))
         {
             return known;
         }
         let new = Rc::new(Self {
-            env: hosts.env.clone(),
-            cluster: hosts.cluster.clone(),
-            all: hosts.throttles.clone(),
+            hosts: hosts.clone(),
             holder,
             meter: hosts.meters.volume(holder.0),
             known: Cell::default(),
@@ -78,7 +71,7 @@ impl Throttle {
             lifted_until: Cell::default(),
             metered_until: Cell::default(),
         });
-        hosts.throttles.0.borrow_mut().insert(holder, Rc::downgrade(&new));
+        hosts.throttles.borrow_mut().insert(holder, Rc::downgrade(&new));
         new
     }
 
@@ -86,7 +79,8 @@ impl Throttle {
     /// for the new size by a connection of its own.
     pub(super) fn note_size_told(&self, size: u64) {
         let (before, tries) = self.size_told.get().unwrap_or((size, 0));
-        let (mut tries, now) = (if size > before { GROWTH_TRIES } else { tries }, self.env.now());
+        let (mut tries, now) =
+            (if size > before { GROWTH_TRIES } else { tries }, self.hosts.env.now());
         if tries > 0 && self.holder.1.is_some() {
             self.lifted_until.set(now.after(GROWTH_TIME));
             tries -= 1;
@@ -96,7 +90,7 @@ impl Throttle {
 
     /// The volume's limits now. New ones begin without debt.
     fn limits(&self) -> Option<Limits> {
-        let (state, (before, revision)) = (self.cluster.state(), self.known.get());
+        let (state, (before, revision)) = (self.hosts.cluster.state(), self.known.get());
         if revision == state.revision() {
             return before;
         }
@@ -111,14 +105,14 @@ impl Throttle {
     /// Charges one command of `bytes`, and returns its connection's wait if it has one.
     fn charge(self: &Rc<Self>, bytes: u64) -> Option<LocalBoxFuture<'static, ()>> {
         let limits = self.limits()?;
-        let now = Some(self.env.now()).filter(|&now| now >= self.lifted_until.get())?;
+        let now = Some(self.hosts.env.now()).filter(|&now| now >= self.lifted_until.get())?;
         let (debt, limit) = self.budget.borrow_mut().as_mut()?.charge(bytes, now)?;
         let (this, end) = (self.clone(), now.after(debt));
         Some(Box::pin(async move {
             let mut now = now;
             while now < end && now >= this.lifted_until.get() && this.limits() == Some(limits) {
-                this.env.sleep(end.since(now).min(RECHECK)).await;
-                let before = std::mem::replace(&mut now, this.env.now());
+                this.hosts.env.sleep(end.since(now).min(RECHECK)).await;
+                let before = std::mem::replace(&mut now, this.hosts.env.now());
                 let metered = this.metered_until.replace(now);
                 this.meter.note_throttled(limit, now.since(before.max(metered)));
             }
@@ -128,7 +122,7 @@ impl Throttle {
 
 impl Drop for Throttle {
     fn drop(&mut self) {
-        self.all.0.borrow_mut().remove(&self.holder);
+        self.hosts.throttles.borrow_mut().remove(&self.holder);
     }
 }
 

@@ -14,6 +14,7 @@ use ballast_volume::offline::replay_log;
 
 use super::recover::cluster_state;
 use crate::config::NodeConfig;
+use crate::context::cluster_member;
 
 /// The shard of each pool that is not abandoned, as the cluster's state on this pool has it. `None`
 /// if the pool has no replica of the cluster group, and so is not a node's first. Empty if that
@@ -23,9 +24,7 @@ pub async fn known_shards(
     config: &NodeConfig,
 ) -> Result<Option<BTreeMap<PoolId, ShardId>>, OpenPoolError> {
     let pool = SalvagedPool::open(env, &config.pool).await?;
-    let Some(member) =
-        pool.replicas().into_iter().find(|replica| replica.group_id() == GroupId::CLUSTER)
-    else {
+    let Some(member) = cluster_member(pool.replicas()) else {
         return Ok(None);
     };
     let state = cluster_state(config, &member).await;

@@ -8,6 +8,7 @@ use ballast_env::Env;
 use ballast_raft_store::stream::stored_level;
 
 use crate::config::NodeConfig;
+use crate::context::not_opened;
 use crate::error::StartNodeError;
 use crate::peers::inquiry::InquiryV1;
 
@@ -17,11 +18,7 @@ pub(super) async fn check_no_old_peer(
     env: &Env,
     config: &NodeConfig,
 ) -> Result<Level, StartNodeError> {
-    let level =
-        stored_level(env, &config.pool).await.map_err(|problem| StartNodeError::OpenPool {
-            path: config.pool.display().to_string(),
-            problem: problem.into(),
-        })?;
+    let level = stored_level(env, &config.pool).await.map_err(|error| not_opened(config, error))?;
     if level >= Level::OLDEST {
         return Ok(level);
     }

@@ -19,7 +19,7 @@ use ballast_cluster::{
 use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_raft_store::entry::Command as LogCommand;
-use ballast_raft_store::pool::{CheckpointError, OpenPoolError, PoolFailure};
+use ballast_raft_store::pool::{CheckpointError, PoolFailure};
 use ballast_raft_store::replica::{Health, Replica};
 use ballast_raft_store::salvage::SalvagedPool;
 use ballast_raft_store::types::{EntryPayload, LogId, Member, Membership};
@@ -32,7 +32,7 @@ use thiserror::Error;
 use super::migration::check_no_old_peer;
 use crate::cluster_group::{ClusterMachine, Members};
 use crate::config::NodeConfig;
-use crate::context::open;
+use crate::context::{cluster_member, not_opened, open};
 use crate::error::StartNodeError;
 
 /// Connect time-out for checking that another node is stopped.
@@ -224,8 +224,7 @@ pub async fn plan(
     let (_, first) = shards.first().expect("a node has a shard");
     let path = first.pool.display().to_string();
     let first_pool = salvage(env, first).await?;
-    let of_cluster =
-        first_pool.replicas().into_iter().find(|replica| replica.group_id() == GroupId::CLUSTER);
+    let of_cluster = cluster_member(first_pool.replicas());
     let member = of_cluster.ok_or_else(|| RecoverError::NoClusterState(path.clone()))?;
     let state = cluster_state(first, &member)
         .await
@@ -289,8 +288,7 @@ fn hosts_of(state: &ClusterState, group: &Group) -> Option<(String, Vec<String>)
 }
 
 async fn salvage(env: &Env, config: &NodeConfig) -> Result<SalvagedPool, RecoverError> {
-    let (path, opened) = (config.pool.display().to_string(), SalvagedPool::open(env, &config.pool));
-    opened.await.map_err(|problem| RecoverError::OpenPool { path, problem })
+    Ok(SalvagedPool::open(env, &config.pool).await.map_err(|error| not_opened(config, error))?)
 }
 
 /// Whether a recovery can do without the disk of that shard.
@@ -580,9 +578,7 @@ async fn check_silent(env: &Env, members: &Members) -> Result<(), RecoverError> 
 
 #[derive(Debug, Error)]
 pub enum RecoverError {
-    #[error("{path}: {problem}")]
-    OpenPool { path: String, problem: OpenPoolError },
-    /// A pool can't be opened for writing.
+    /// A pool can't be opened.
     #[error(transparent)]
     Start(#[from] StartNodeError),
     #[error(

@@ -4,12 +4,11 @@ use ballast_block::{Level, ShardId};
 use ballast_env::Env;
 use ballast_env::disk::OpenMode;
 use ballast_env::overlay::Overlay;
-use ballast_raft_store::pool::OpenPoolError;
 use ballast_raft_store::stream::OpenStoreError;
 
 use super::migration::check_no_old_peer;
 use crate::config::NodeConfig;
-use crate::context::{check, member_on, open};
+use crate::context::{check, member_on, not_opened, open};
 use crate::error::StartNodeError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,13 +34,7 @@ pub async fn try_start(
     match env.open(&config.pool, OpenMode::Exclusive).await {
         Ok(_) => {}
         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return Ok(Trial::InUse),
-        Err(error) => {
-            let problem = OpenPoolError::Store(OpenStoreError::Io(error));
-            return Err(StartNodeError::OpenPool {
-                path: config.pool.display().to_string(),
-                problem,
-            });
-        }
+        Err(error) => return Err(not_opened(config, OpenStoreError::Io(error))),
     }
     let migrates = check_no_old_peer(env, config).await? < Level::OLDEST;
     let (pool, recovery) = open(&env.with_disk(Overlay::new(env.clone())), config, None).await?;

@@ -117,9 +117,10 @@ impl Admission {
 
 /// Lets this start of a peer supersede the previous one, if that has gone silent.
 fn take_place(admission: &Rc<Admission>, peer: &Identity) -> Result<(), Refusal> {
-    let mut boots = admission.boots.borrow_mut();
-    if let Some(&(pool, boot, incarnation)) = boots.get(&peer.place())
-        && pool == peer.pool
+    let pool = peer.pool;
+    let earlier =
+        admission.boots.borrow().get(&peer.place()).copied().filter(|start| start.0 == pool);
+    if let Some((_, boot, incarnation)) = earlier
         && (boot > peer.boot || (boot == peer.boot && incarnation != peer.incarnation))
     {
         return Err(format!(
@@ -129,9 +130,8 @@ fn take_place(admission: &Rc<Admission>, peer: &Identity) -> Result<(), Refusal>
         )
         .into());
     }
-    if let Some(&(pool, _, process)) = boots.get(&peer.place())
-        && pool == peer.pool
-        && process != peer.incarnation
+    let other = earlier.map(|(.., process)| process).filter(|&process| process != peer.incarnation);
+    if let Some(process) = other
         && admission.links.hears(peer.place(), process)
     {
         prove_copy(admission, *peer, process);
@@ -142,12 +142,8 @@ fn take_place(admission: &Rc<Admission>, peer: &Identity) -> Result<(), Refusal>
         )
         .into());
     }
-    let before = boots.insert(peer.place(), (peer.pool, peer.boot, peer.incarnation));
-    drop(boots);
-    if let Some((pool, _, process)) = before
-        && pool == peer.pool
-        && process != peer.incarnation
-    {
+    admission.boots.borrow_mut().insert(peer.place(), (pool, peer.boot, peer.incarnation));
+    if let Some(process) = other {
         admission.superseded.borrow_mut().insert(peer.place(), process);
         admission.links.close_others(peer);
     }

@@ -53,43 +53,29 @@ const PIPELINE_FRAME_BYTES: usize = 256 << 10;
 /// other follower stalls, one write takes this much longer.
 const SPARE_INTERVAL: Duration = Duration::from_millis(2);
 
+type Request = AppendEntriesRequest<TypeConfig>;
+
 /// One running stream: a task sends, answers arrive in order.
 pub(super) struct OpenStream {
-    client: RaftClient,
-    connection: Connection,
-    id: u64,
+    sender: Rc<Sender>,
     replies: UnboundedReceiver<Result<Frame, PeerError>>,
-    progress: Rc<Progress>,
     round_trip: Histogram,
     failed: bool,
-    _sender: OwnedTask,
+    _sending: OwnedTask,
 }
 
 impl OpenStream {
-    pub(super) fn start<S>(client: &RaftClient, connection: Connection, input: S) -> Self
-    where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin + 'static,
-    {
+    pub(super) fn start(
+        client: &RaftClient,
+        connection: Connection,
+        input: impl Stream<Item = Request> + Unpin + 'static,
+    ) -> Self {
         let (id, replies) = connection.open_stream();
-        let (client, progress) = (client.clone(), Rc::new(Progress::new(client.env.now())));
-        let sender = Sender {
-            client: client.clone(),
-            connection: connection.clone(),
-            id,
-            progress: progress.clone(),
-        };
-        let _sender = OwnedTask(client.env.spawn(sender.run(input)));
+        let progress = Progress::new(client.env.now());
+        let sender = Rc::new(Sender { client: client.clone(), connection, id, progress });
+        let _sending = OwnedTask(client.env.spawn(sender.clone().run(input)));
         let round_trip = metrics::histogram!("ballast_stage_seconds", "stage" => "follower");
-        Self { client, connection, id, replies, progress, round_trip, failed: false, _sender }
-    }
-
-    /// Whether entries up to `wanted_gone` have waited too long for an answer. That may be the
-    /// answer to a frame without entries, because openraft sends them only after it.
-    fn holds_log(&self, wanted_gone: u64, now: Instant) -> bool {
-        let unanswered = self.progress.unanswered.borrow();
-        unanswered.front().is_some_and(|sent| {
-            sent.after < wanted_gone && now.since(sent.asked.sent) >= UNKEPT_WAIT_MAX
-        })
+        Self { sender, replies, round_trip, failed: false, _sending }
     }
 
     /// The next answer. The stream ends after the first failure.
@@ -97,29 +83,30 @@ impl OpenStream {
         if self.failed {
             return None;
         }
+        let Sender { client, progress, .. } = &*self.sender;
         let result = loop {
-            if let Some(error) = self.progress.error.borrow_mut().take() {
-                break Err(unreachable(&error));
+            if let Some(error) = progress.error.borrow_mut().take() {
+                break Err(unreachable(error));
             }
-            let waiting = !self.progress.unanswered.borrow().is_empty();
-            if !waiting && self.progress.ended.get() {
+            let waiting = !progress.unanswered.borrow().is_empty();
+            if !waiting && progress.ended.get() {
                 return None;
             }
-            let (now, acks) = (self.client.env.now(), &self.client.acks);
-            let waited = now.since(self.progress.since.get());
+            let (now, acks) = (client.env.now(), &client.net.acks);
+            let waited = now.since(progress.since.get());
             let left = STREAM_PROGRESS_MAX.saturating_sub(waited);
             if waiting && left.is_zero() {
-                break Err(unreachable(&PeerError::TimedOut));
+                break Err(unreachable(PeerError::TimedOut));
             }
-            if self.holds_log(acks.wanted_gone(), now) {
-                break Err(unreachable(&PeerError::BehindRetention));
+            if progress.holds_log(acks.wanted_gone(), now) {
+                break Err(unreachable(PeerError::BehindRetention));
             }
             let pause = left.min(UNKEPT_WAIT_MAX / 2);
             tokio::select! {
                 biased;
                 reply = self.replies.recv() => break self.handle_reply(reply),
-                () = self.progress.changed.notified() => {}
-                () = self.client.env.sleep(pause), if waiting => {}
+                () = progress.changed.notified() => {}
+                () = client.env.sleep(pause), if waiting => {}
             }
         };
         self.failed = !matches!(result, Ok(Ok(_)));
@@ -130,24 +117,24 @@ impl OpenStream {
         &self,
         reply: Option<Result<Frame, PeerError>>,
     ) -> Rpc<AppendResult<TypeConfig>> {
-        let reply = reply.unwrap_or(Err(PeerError::ConnectionEnded));
-        let reply = reply.map_err(|error| unreachable(&error))?;
-        let now = self.client.env.now();
-        self.progress.since.set(now);
-        let sent = self.progress.unanswered.borrow_mut().pop_front();
-        self.progress.received.notify_one();
+        let Sender { client, progress, .. } = &*self.sender;
+        let reply = reply.unwrap_or(Err(PeerError::ConnectionEnded)).map_err(unreachable)?;
+        let now = client.env.now();
+        progress.since.set(now);
+        let sent = progress.unanswered.borrow_mut().pop_front();
+        progress.received.notify_one();
         let Some(sent @ Sent { asked, skips_damaged, .. }) = sent else {
-            return Err(unreachable(&PeerError::Refused("an answer to nothing".into())));
+            return Err(unreachable(PeerError::Refused("an answer to nothing".into())));
         };
         self.round_trip.record(now.since(asked.sent).as_secs_f64());
-        match self.client.note_answer(asked, &reply.body)? {
+        match client.note_answer(asked, &reply.body)? {
             // openraft did not ask about that entry, so the conflict must not steer its search for
             // the matching index.
             Err(AppendError::Conflict { .. }) if skips_damaged => {
-                Err(unreachable(&PeerError::BehindRetention))
+                Err(unreachable(PeerError::BehindRetention))
             }
-            Ok(matched) if self.client.has_applied(matched) => {
-                self.progress.note_spare(&sent);
+            Ok(matched) if client.has_applied(matched) => {
+                progress.note_spare(&sent);
                 Ok(Ok(matched))
             }
             result => Ok(result),
@@ -157,8 +144,8 @@ impl OpenStream {
 
 impl Drop for OpenStream {
     fn drop(&mut self) {
-        self.connection.close_stream(self.id);
-        let _ = self.connection.send(self.client.frame(Kind::AppendEnd, self.id, Bytes::new()));
+        self.sender.connection.close_stream(self.sender.id);
+        self.sender.send_end();
     }
 }
 
@@ -204,6 +191,15 @@ impl Progress {
         }
     }
 
+    /// Whether entries up to `wanted_gone` have waited too long for an answer. That may be the
+    /// answer to a frame without entries, because openraft sends them only after it.
+    fn holds_log(&self, wanted_gone: u64, now: Instant) -> bool {
+        let unanswered = self.unanswered.borrow();
+        unanswered.front().is_some_and(|sent| {
+            sent.after < wanted_gone && now.since(sent.asked.sent) >= UNKEPT_WAIT_MAX
+        })
+    }
+
     fn may_send(&self) -> bool {
         let unanswered = self.unanswered.borrow();
         !unanswered.iter().any(Sent::is_small)
@@ -224,29 +220,29 @@ struct Sender {
     client: RaftClient,
     connection: Connection,
     id: u64,
-    progress: Rc<Progress>,
+    progress: Progress,
 }
 
 impl Sender {
-    async fn run<S>(self, mut input: S)
-    where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
-    {
+    async fn run(self: Rc<Self>, input: impl Stream<Item = Request> + Unpin) {
         // Every node acts on the cluster group's entries, and administrators wait for that.
         let holds = self.client.group_id() != GroupId::CLUSTER;
-        let mut requests =
-            Requests { input: &mut input, holds, held: None, last: None, timer: None };
+        let mut requests = Requests { input, holds, held: None, last: None, timer: None };
         let outcome = self.send_all(&mut requests).await;
         self.progress.error.replace(outcome.err());
-        let _ = self.connection.send(self.client.frame(Kind::AppendEnd, self.id, Bytes::new()));
+        self.send_end();
         self.progress.ended.set(true);
         self.progress.changed.notify_one();
     }
 
-    async fn send_all<S>(&self, requests: &mut Requests<'_, S>) -> Result<(), PeerError>
-    where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
-    {
+    fn send_end(&self) {
+        let _ = self.connection.send(self.client.frame(Kind::AppendEnd, self.id, Bytes::new()));
+    }
+
+    async fn send_all(
+        &self,
+        requests: &mut Requests<impl Stream<Item = Request> + Unpin>,
+    ) -> Result<(), PeerError> {
         let (Self { client, progress, .. }, mut is_first) = (self, true);
         loop {
             while !progress.may_send() {
@@ -259,7 +255,7 @@ impl Sender {
                 client.env.sleep(rest).await;
             }
             let Some(mut request) = requests.next(&client.env).await else { return Ok(()) };
-            if waits_for(&request, client.acks.unsendable()) {
+            if waits_for(&request, client.net.acks.unsendable()) {
                 return Err(PeerError::BehindRetention);
             }
             let skips_damaged = client.skip_damaged(&mut request);
@@ -275,7 +271,7 @@ impl Sender {
 
     async fn send(
         &self,
-        request: &AppendEntriesRequest<TypeConfig>,
+        request: &Request,
         history: &TermHistory,
         skips_damaged: bool,
     ) -> Result<(), PeerError> {
@@ -298,10 +294,7 @@ impl Sender {
 
 /// Whether this request is empty because entries up to `unsendable` can't be read. A stream that
 /// waited for them would block their purge for ever.
-pub(super) fn waits_for(
-    request: &AppendEntriesRequest<TypeConfig>,
-    unsendable: Option<u64>,
-) -> bool {
+pub(super) fn waits_for(request: &Request, unsendable: Option<u64>) -> bool {
     let below = request.prev_log_id.is_some_and(|prev| Some(prev.index) < unsendable);
     below && request.entries.is_empty()
 }
@@ -310,11 +303,11 @@ pub(super) fn waits_for(
 ///
 /// openraft matches replies to requests by log id alone, so it misses no reply to a dropped
 /// request.
-struct Requests<'a, S> {
-    input: &'a mut S,
+struct Requests<S> {
+    input: S,
     /// Whether commit-only requests wait for the next.
     holds: bool,
-    held: Option<AppendEntriesRequest<TypeConfig>>,
+    held: Option<Request>,
     /// The last entry sent. An empty request that follows it is not a probe of the follower's log.
     last: Option<LogId>,
     /// With the value of `last` at its start. Started for the first held request, and restarted
@@ -322,8 +315,8 @@ struct Requests<'a, S> {
     timer: Option<(LocalBoxFuture<'static, ()>, Option<LogId>)>,
 }
 
-impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Requests<'_, S> {
-    async fn next(&mut self, clock: &Env) -> Option<AppendEntriesRequest<TypeConfig>> {
+impl<S: Stream<Item = Request> + Unpin> Requests<S> {
+    async fn next(&mut self, clock: &Env) -> Option<Request> {
         loop {
             let request = if self.held.is_some() {
                 let start = || (clock.sleep(COMMIT_HOLD).boxed_local(), self.last);

@@ -63,9 +63,9 @@ pub(crate) trait Call: Message + Default {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Callee {
     pub(crate) place: NodeShard,
-    pub(super) group_id: GroupId,
+    group_id: GroupId,
     from: ReplicaId,
-    pub(super) to: ReplicaId,
+    to: ReplicaId,
 }
 
 impl Callee {

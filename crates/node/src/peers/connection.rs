@@ -15,15 +15,20 @@ use std::task::{Waker, ready};
 use std::time::Duration;
 
 use ballast_block::NodeShard;
-use ballast_env::clock::{Clock, Instant};
+use ballast_env::Env;
+use ballast_env::clock::{Clock, Instant, timeout};
+use bytes::Bytes;
 use thiserror::Error;
 use tokio::io::AsyncWrite;
 use tokio::sync::{mpsc, oneshot};
 
 use super::identity::Identity;
+use super::links::SILENCE_MAX;
 use super::out_queue::OutQueue;
 use super::wire::{Frame, Kind};
 use crate::limits::{PEER_QUEUE_BYTES_MAX, PEER_QUEUES_BYTES_MAX};
+
+const PING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why a call to a peer has failed. Callers react to the variant, never to its text.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -167,15 +172,10 @@ impl Connection {
     ) -> Result<Frame, PeerError> {
         let (sender, receiver) = oneshot::channel();
         frame.id = self.register(Waiting::Call(sender));
-        let pending = PendingCall { connection: self, id: frame.id };
+        let _pending = PendingCall { connection: self, id: frame.id };
         self.send(frame)?;
-        let answer = tokio::select! {
-            biased;
-            answer = receiver => answer.unwrap_or(Err(PeerError::ConnectionEnded)),
-            () = clock.sleep(limit) => Err(PeerError::TimedOut),
-        };
-        drop(pending);
-        answer
+        let answer = timeout(clock, limit, receiver).await.ok_or(PeerError::TimedOut)?;
+        answer.unwrap_or(Err(PeerError::ConnectionEnded))
     }
 
     /// Opens a stream: answers to frames sent under its id arrive at the receiver, in order.
@@ -209,8 +209,24 @@ impl Connection {
         self.state.borrow().peer
     }
 
-    pub fn heard(&self, now: Instant) {
+    /// Notes a sign of life, and answers it if it is a ping.
+    pub(super) fn heard(&self, frame: &Frame, now: Instant) {
         self.state.borrow_mut().last_heard = now;
+        if frame.kind == Kind::Ping {
+            let _ = self.send(Frame::plain(Kind::Pong, frame.id, Bytes::new()));
+        }
+    }
+
+    /// Returns once the peer has been silent for too long. Until then, calls `on_check` after each
+    /// check.
+    pub(super) async fn until_silent(&self, env: &Env, on_check: impl Fn()) {
+        loop {
+            env.sleep(PING_INTERVAL).await;
+            if env.now().since(self.last_heard()) > SILENCE_MAX {
+                return;
+            }
+            on_check();
+        }
     }
 
     pub fn last_heard(&self) -> Instant {
@@ -316,7 +332,7 @@ const FAILURE_TRANSFER_OVER: u8 = 3;
 const FAILURE_ROUND_OVER: u8 = 4;
 const FAILURE_UNKNOWN_CALL: u8 = 5;
 
-pub fn encode_failure(error: &PeerError) -> bytes::Bytes {
+pub fn encode_failure(error: &PeerError) -> Bytes {
     let code = match error {
         PeerError::ReplicaNotHere => return vec![FAILURE_REPLICA_NOT_HERE].into(),
         PeerError::TransferOver => FAILURE_TRANSFER_OVER,
@@ -346,8 +362,6 @@ fn decode_failure(body: &[u8]) -> PeerError {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
 
     /// Each error with its first byte, and the frame in which release 0.2.0 sends it.

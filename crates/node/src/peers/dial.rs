@@ -19,8 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
 
 use super::connection::{Connection, PeerError};
 use super::identity::{Identity, Refusal};
-use super::links::{HANDSHAKE_MAX, Handler, Lane, Links, PING_INTERVAL, SILENCE_MAX};
-use super::tls;
+use super::links::{HANDSHAKE_MAX, Handler, Lane, Links};
 use super::wire::{Frame, FrameReader, Kind, ReadFrameError};
 use crate::security::Caller;
 
@@ -96,11 +95,8 @@ impl Dialler {
                     self.note_refusal(None);
                     let is_long = |since: &mut Instant| now.since(*since) > UNREACHABLE_TOLD_AFTER;
                     if self.lane == Lane::Control && last_linked.take_if(is_long).is_some() {
-                        let all = self.addresses();
-                        let (node, address) = (
-                            self.to,
-                            Vec::from_iter(all.iter().map(Address::to_string)).join(", "),
-                        );
+                        let all = Vec::from_iter(self.addresses().iter().map(Address::to_string));
+                        let (node, address) = (self.to, all.join(", "));
                         tracing::warn!(%node, %address, %error, "can't reach this node");
                     }
                 }
@@ -178,7 +174,7 @@ impl Dialler {
 
     async fn greet(&self, address: &Address) -> Result<Greeted, NoLink> {
         let Links { env, security, .. } = &*self.links;
-        let stream = tls::secure(env, security, address, env.connect(address).await?).await?;
+        let stream = security.secure_peer(env, address, env.connect(address).await?).await?;
         let caller = stream.peer().cloned().map_or(Caller::Plain(None), Caller::Certified);
         let (reader, mut writer) = tokio::io::split(stream);
         let mut reader = FrameReader::new(reader, self.links.buffers.clone());
@@ -233,7 +229,7 @@ impl Dialler {
         let ended = tokio::select! {
             biased;
             why = pass.withdrawn() => why.to_string(),
-            ended = pump(env, &connection, reader, writer, |frame| connection.deliver(frame)) => ended,
+            ended = pump(env, &connection, reader, writer) => ended,
         };
         self.down();
         connection.close();
@@ -274,45 +270,30 @@ impl Dialler {
 }
 
 /// Runs reading, writing and liveness of a connection until one of them ends it.
-async fn pump<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+async fn pump(
     env: &Env,
     connection: &Connection,
-    mut reader: FrameReader<R>,
-    mut writer: W,
-    mut on_frame: impl FnMut(Frame),
+    mut reader: FrameReader<impl AsyncRead + Unpin>,
+    mut writer: impl AsyncWrite + Unpin,
 ) -> String {
     let read = async {
         loop {
-            match reader.next().await {
-                Ok(frame) => {
-                    connection.heard(env.now());
-                    match frame.kind {
-                        Kind::Ping => {
-                            let pong = Frame::plain(Kind::Pong, frame.id, Bytes::new());
-                            let _ = connection.send(pong);
-                        }
-                        Kind::Pong => {}
-                        _ => on_frame(frame),
-                    }
-                }
+            let frame = match reader.next().await {
+                Ok(frame) => frame,
                 Err(error) => return error.to_string(),
+            };
+            connection.heard(&frame, env.now());
+            if !matches!(frame.kind, Kind::Ping | Kind::Pong) {
+                connection.deliver(frame);
             }
         }
     };
-    let liveness = async {
-        loop {
-            env.sleep(PING_INTERVAL).await;
-            if env.now().since(connection.last_heard()) > SILENCE_MAX {
-                return "peer is silent".to_owned();
-            }
-            let _ = connection.send(Frame::plain(Kind::Ping, 0, Bytes::new()));
-        }
-    };
+    let ping = || _ = connection.send(Frame::plain(Kind::Ping, 0, Bytes::new()));
     tokio::select! {
         biased;
         error = read => error,
         written = connection.write_loop(&mut writer) => format!("{written:?}"),
-        silent = liveness => silent,
+        () = connection.until_silent(env, ping) => "peer is silent".to_owned(),
         () = connection.closed() => "closed".to_owned(),
     }
 }

@@ -104,7 +104,7 @@ impl Identity {
     }
 
     /// The sender of a hello that asks for no link. It belongs to no cluster.
-    pub(super) fn nobody() -> Self {
+    pub(crate) fn nobody() -> Self {
         Self {
             cluster: ClusterId::default(),
             creation: 0,

@@ -20,7 +20,7 @@ use super::calls::refused;
 use super::connection::{Connection, PeerError, encode_failure};
 use super::identity::{Identity, Refusal, address_in, shard_called_by};
 use super::inquiry::{self, InquiryV1};
-use super::links::{HANDSHAKE_MAX, Handler, Links, PING_INTERVAL, SILENCE_MAX};
+use super::links::{HANDSHAKE_MAX, Handler, Links};
 use super::wire::{Frame, FrameReader, Kind};
 use crate::limits::STREAM_FRAMES_MAX;
 use crate::security::{Caller, Pass};
@@ -33,8 +33,7 @@ pub(super) async fn accept_one(
     from: String,
     handler: Rc<dyn Handler>,
 ) {
-    let connection = Connection::new(links.env.now(), &links.queued);
-    links.keep_accepted(&connection);
+    let connection = links.new_accepted();
     let read = tokio::select! {
         biased;
         read = read_hello(&links, stream, &from) => read,
@@ -87,7 +86,8 @@ async fn read_hello(
     secured.map_err(|_logged| PeerError::ConnectionEnded)?;
     let mut reader = FrameReader::new(stream, links.buffers.clone());
     let hello = reader.next().await.map_err(refused)?;
-    let peer = identity_in(&hello)?;
+    (hello.kind == Kind::Hello).ok_or_else(|| refused("first frame is not a handshake"))?;
+    let (peer, _) = Identity::decode(hello.body.clone())?;
     Ok((reader.into_inner().map_err(refused)?, hello.body, peer))
 }
 
@@ -125,16 +125,8 @@ pub(crate) async fn adopt_connection(
     handler: Rc<dyn Handler>,
 ) {
     let Ok((peer, _)) = Identity::decode(hello.clone()) else { return };
-    let connection = Connection::new(links.env.now(), &links.queued);
-    links.keep_accepted(&connection);
+    let connection = links.new_accepted();
     serve(links, connection, stream, (peer, hello), from, handler).await;
-}
-
-fn identity_in(hello: &Frame) -> Result<Identity, PeerError> {
-    if hello.kind != Kind::Hello {
-        return Err(PeerError::Refused("first frame is not a handshake".into()));
-    }
-    Identity::decode(hello.body.clone()).map(|(peer, _)| peer)
 }
 
 async fn serve(
@@ -190,23 +182,19 @@ struct Inbound {
 }
 
 impl Inbound {
-    async fn serve<R, W>(self, mut reader: FrameReader<R>, mut writer: W)
-    where
-        R: AsyncRead + Unpin,
-        W: AsyncWrite + Unpin,
-    {
+    async fn serve(
+        self,
+        mut reader: FrameReader<impl AsyncRead + Unpin>,
+        mut writer: impl AsyncWrite + Unpin,
+    ) {
         let read = async {
             let mut streams = BTreeMap::<u64, mpsc::Sender<Frame>>::new();
             while let Ok(frame) = reader.next().await {
-                self.connection.heard(self.env.now());
                 if self.refused {
                     return;
                 }
+                self.connection.heard(&frame, self.env.now());
                 match frame.kind {
-                    Kind::Ping => {
-                        let pong = Frame::plain(Kind::Pong, frame.id, Bytes::new());
-                        let _ = self.connection.send(pong);
-                    }
                     Kind::Call => self.start_call(frame),
                     Kind::Append => self.feed_stream(&mut streams, frame).await,
                     Kind::AppendEnd => drop(streams.remove(&frame.id)),
@@ -214,15 +202,8 @@ impl Inbound {
                 }
             }
         };
-        let liveness = async {
-            // The dialling side pings; silence means that it is gone or stopped.
-            loop {
-                self.env.sleep(PING_INTERVAL).await;
-                if self.env.now().since(self.connection.last_heard()) > SILENCE_MAX {
-                    return;
-                }
-            }
-        };
+        // The dialling side pings; silence means that it is gone or stopped.
+        let liveness = self.connection.until_silent(&self.env, || {});
         tokio::select! {
             biased;
             () = read => {}

@@ -21,7 +21,6 @@ use tokio::io::AsyncWriteExt;
 
 use super::identity::Identity;
 use super::links::HANDSHAKE_MAX;
-use super::tls;
 use super::wire::{Frame, FrameReader, Kind, ReadFrameError};
 use crate::security::{Denial, Security};
 
@@ -130,7 +129,7 @@ impl InquiryV1 {
         let asked = async {
             let socket = env.connect(address).await?;
             timed_out = io::Error::new(io::ErrorKind::TimedOut, Silent);
-            let mut stream = tls::secure(env, security, address, socket).await?;
+            let mut stream = security.secure_peer(env, address, socket).await?;
             stream.write_all(&frame(Kind::Hello, &Identity::nobody(), &added)).await?;
             stream.flush().await?;
             understand(FrameReader::new(stream, BufferPool::default()).next().await)

@@ -33,15 +33,16 @@ use super::dial::Dialler;
 use super::identity::{Identity, Refusal};
 use super::inquiry::{AnswerV1, InquiryV1};
 use super::redirect::Redirect;
+use super::transfers::Transfers;
 use super::wire::Frame;
 use super::{inbound, redirect};
+use crate::context::ShardContext;
 use crate::limits::PEER_STRANGERS_MAX;
 use crate::security::{Caller, Denial, Security};
 use crate::shards::ShardChannels;
 
 /// How long a connection may be silent before it counts as dead.
 pub const SILENCE_MAX: Duration = Duration::from_millis(2500);
-pub(super) const PING_INTERVAL: Duration = Duration::from_millis(500);
 /// A live process sends a frame at least this often, allowing for one late ping.
 const HEARD_WITHIN: Duration = Duration::from_millis(1200);
 pub(super) const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
@@ -123,7 +124,11 @@ pub(super) struct Dialled {
     pub(super) identity: Option<Identity>,
     /// Why the last handshake with it failed, although it answered.
     pub(super) refusal: Option<String>,
-    demand: Demand,
+    /// The link was needed since the last sweep.
+    was_needed: Cell<bool>,
+    /// The lanes whose first attempt has not ended, if callers are to wait for that.
+    untried: BTreeSet<Lane>,
+    _diallers: Vec<OwnedTask>,
 }
 
 /// All links of a shard.
@@ -134,8 +139,9 @@ pub struct Links {
     /// The bytes in the queues of all connections.
     pub(super) queued: Rc<Cell<usize>>,
     /// The channels to the other shards of this node.
-    pub(super) channels: Rc<ShardChannels>,
+    pub(crate) channels: ShardChannels,
     pub(super) security: Arc<Security>,
+    pub(crate) transfers: Rc<Transfers>,
     pub(super) peers: RefCell<BTreeMap<NodeShard, Dialled>>,
     /// `None` before the first nodes are known, and after [`Self::hang_up`].
     dialling: RefCell<Option<Dialling>>,
@@ -153,19 +159,18 @@ pub struct Links {
 
 impl Links {
     pub(crate) fn new(
-        env: Env,
+        context: &ShardContext,
         identity: Identity,
-        buffers: BufferPool,
-        channels: Rc<ShardChannels>,
-        security: Arc<Security>,
+        channels: ShardChannels,
     ) -> Rc<Self> {
         Rc::new(Self {
-            env,
+            env: context.env.clone(),
             identity: Cell::new(identity),
-            buffers,
+            buffers: context.buffers.clone(),
             queued: Rc::default(),
             channels,
-            security,
+            security: context.config.security.clone(),
+            transfers: Rc::default(),
             peers: RefCell::default(),
             dialling: RefCell::default(),
             tried: Notify::new(),
@@ -221,8 +226,8 @@ impl Links {
     }
 
     /// Bytes that wait in the longest queue to a peer.
-    pub fn queued_bytes_max(&self) -> usize {
-        self.connections().iter().map(Connection::queued_bytes).max().unwrap_or(0)
+    pub fn queued_bytes_max(&self) -> u64 {
+        self.connections().iter().map(Connection::queued_bytes).max().unwrap_or(0) as u64
     }
 
     /// Those that this shard has dialled, and then those that it has accepted.
@@ -249,9 +254,8 @@ impl Links {
         call: &C,
         limit: Duration,
     ) -> Result<C::Reply, Redirect> {
-        redirect::decode_reply(
-            self.call(callee.place, C::LANE, call.frame(callee), limit).await?.body,
-        )
+        let reply = self.call(callee.place, C::LANE, call.frame(callee), limit).await?;
+        redirect::decode_reply(reply.body)
     }
 
     /// Like [`Self::ask`], with blocks beside the request or the reply.
@@ -411,14 +415,15 @@ impl Links {
         meant.iter().for_each(Connection::close);
     }
 
-    pub(super) fn keep_accepted(&self, connection: &Connection) {
+    pub(super) fn new_accepted(&self) -> Connection {
+        let connection = Connection::new(self.env.now(), &self.queued);
         let mut accepted = self.accepted.borrow_mut();
         accepted.retain(|connection| !connection.is_closed());
         let strangers = || accepted.iter().filter(|connection| connection.peer().is_none());
         if strangers().count() >= PEER_STRANGERS_MAX {
             strangers().take(1).for_each(Connection::close);
         }
-        accepted.push(connection.clone());
+        accepted.push_mut(connection).clone()
     }
 
     /// Accepts peers until the task is dropped.
@@ -474,7 +479,7 @@ impl Links {
     /// Has a link to `peer` made, or kept beyond the next sweep.
     pub(crate) fn need(&self, peer: NodeShard) {
         if let Some(known) = self.peers.borrow().get(&peer) {
-            return known.demand.was_needed.set(true);
+            return known.was_needed.set(true);
         }
         let (dialling, here) = (self.dialling.borrow(), self.identity().place());
         let Some(Dialling { links, own, handler, nodes }) = &*dialling else { return };
@@ -490,14 +495,15 @@ impl Links {
         // A link that is there from the start fails its callers at once, so they ask another node.
         let is_from_start = peer.shard == here.shard && here.shard.0 == 0;
         let untried = lanes.into_iter().filter(|_| !is_from_start).collect();
-        let demand = Demand { was_needed: true.into(), untried, _tasks: lanes.map(dial).into() };
-        self.peers.borrow_mut().insert(peer, Dialled { demand, ..Dialled::default() });
+        let _diallers = lanes.map(dial).into();
+        let link = Dialled { was_needed: true.into(), untried, _diallers, ..Dialled::default() };
+        self.peers.borrow_mut().insert(peer, link);
     }
 
     /// Ends the links that were not needed since the last call, and returns their peers.
     pub(crate) fn sweep(&self) -> Vec<NodeShard> {
         let mut idle = self.dialled();
-        idle.retain(|peer| !self.peers.borrow()[peer].demand.was_needed.take());
+        idle.retain(|peer| !self.peers.borrow()[peer].was_needed.take());
         idle.iter().for_each(|&peer| self.end_link(peer));
         idle
     }
@@ -541,12 +547,12 @@ impl Links {
     }
 
     fn is_untried(&self, peer: NodeShard, lane: Lane) -> bool {
-        self.peers.borrow().get(&peer).is_some_and(|link| link.demand.untried.contains(&lane))
+        self.peers.borrow().get(&peer).is_some_and(|link| link.untried.contains(&lane))
     }
 
     pub(super) fn note_tried(&self, peer: NodeShard, lane: Lane) {
         let mut peers = self.peers.borrow_mut();
-        if peers.get_mut(&peer).is_some_and(|link| link.demand.untried.remove(&lane)) {
+        if peers.get_mut(&peer).is_some_and(|link| link.untried.remove(&lane)) {
             self.tried.notify_waiters();
         }
     }
@@ -560,14 +566,4 @@ struct Dialling {
     handler: Rc<dyn Handler>,
     /// The nodes that may be dialled.
     nodes: BTreeSet<NodeId>,
-}
-
-/// Why a peer is dialled, and the tasks that do it.
-#[derive(Default)]
-struct Demand {
-    /// The link was needed since the last sweep.
-    was_needed: Cell<bool>,
-    /// The lanes whose first attempt has not ended, if callers are to wait for that.
-    untried: BTreeSet<Lane>,
-    _tasks: Vec<OwnedTask>,
 }

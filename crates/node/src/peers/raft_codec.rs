@@ -12,7 +12,7 @@ use ballast_raft_store::replica::TermHistory;
 use ballast_raft_store::types::{
     Entry, EntryPayload, LogId, StoredMembership, TypeConfig, Vote, log_id, term_of,
 };
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes, TryGetError};
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
@@ -33,6 +33,12 @@ pub enum DecodeMessageError {
     /// A block does not match its checksum: damaged between the sender's memory and ours.
     #[error("peer message carries a block whose checksum fails")]
     BlockDamaged,
+}
+
+impl From<TryGetError> for DecodeMessageError {
+    fn from(_: TryGetError) -> Self {
+        Self::Short
+    }
 }
 
 type Decoded<T> = Result<T, DecodeMessageError>;
@@ -59,13 +65,8 @@ fn put_log_id(id: Option<&LogId>, out: &mut Vec<u8>) {
     out.put_u64_le(id.map_or(0, |id| id.index));
 }
 
-fn need(input: &[u8], bytes: usize) -> Decoded<()> {
-    if input.len() < bytes { Err(DecodeMessageError::Short) } else { Ok(()) }
-}
-
 fn get_flag(input: &mut &[u8]) -> Decoded<bool> {
-    need(input, 1)?;
-    match input.get_u8() {
+    match input.try_get_u8()? {
         0 => Ok(false),
         1 => Ok(true),
         _ => Err(DecodeMessageError::FieldOutOfRange("flag")),
@@ -73,15 +74,13 @@ fn get_flag(input: &mut &[u8]) -> Decoded<bool> {
 }
 
 fn get_vote(input: &mut &[u8]) -> Decoded<Vote> {
-    need(input, 17)?;
-    let leader_id = LeaderId { term: input.get_u64_le(), voted_for: input.get_u64_le() };
+    let leader_id = LeaderId { term: input.try_get_u64_le()?, voted_for: input.try_get_u64_le()? };
     Ok(Vote { leader_id, committed: get_flag(input)? })
 }
 
 fn get_log_id(input: &mut &[u8]) -> Decoded<Option<LogId>> {
     let present = get_flag(input)?;
-    need(input, 16)?;
-    let id = log_id(input.get_u64_le(), input.get_u64_le());
+    let id = log_id(input.try_get_u64_le()?, input.try_get_u64_le()?);
     Ok(present.then_some(id))
 }
 
@@ -125,16 +124,12 @@ pub fn decode_append(mut body: &[u8], payload: &[Bytes]) -> Decoded<Append> {
     let vote = get_vote(input)?;
     let prev_log_id = get_log_id(input)?;
     let leader_commit = get_log_id(input)?;
-    need(input, 4)?;
-    let count = input.get_u32_le() as usize;
+    let count = input.try_get_u32_le()? as usize;
     let mut blocks = payload.first().cloned().unwrap_or_default();
     let mut entries = Vec::with_capacity(count.min(1024));
     for _ in 0..count {
-        need(input, 2)?;
-        let length = usize::from(input.get_u16_le());
-        need(input, length)?;
-        let (header, rest) = input.split_at(length);
-        *input = rest;
+        let length = usize::from(input.try_get_u16_le()?);
+        let header = input.split_off(..length).ok_or(DecodeMessageError::Short)?;
         entries.push(decode_entry(header, &mut blocks)?);
     }
     if !blocks.is_empty() {
@@ -196,8 +191,7 @@ pub fn encode_append_reply(reply: &AppendResult<TypeConfig>, remark: Remark) -> 
 
 pub fn decode_append_reply(mut body: &[u8]) -> Decoded<(AppendResult<TypeConfig>, Remark)> {
     let input = &mut body;
-    need(input, 1)?;
-    let reply = match input.get_u8() {
+    let reply = match input.try_get_u8()? {
         0 => Ok(get_log_id(input)?),
         1 => {
             let id = get_log_id(input)?.ok_or(DecodeMessageError::FieldOutOfRange("log id"))?;
@@ -257,8 +251,7 @@ pub fn encode_transfer(request: &TransferLeaderRequest<TypeConfig>) -> Vec<u8> {
 pub fn decode_transfer(mut body: &[u8]) -> Decoded<TransferLeaderRequest<TypeConfig>> {
     let input = &mut body;
     let vote = get_vote(input)?;
-    need(input, 8)?;
-    let to = input.get_u64_le();
+    let to = input.try_get_u64_le()?;
     Ok(TransferLeaderRequest::new(vote, to, get_log_id(input)?))
 }
 
@@ -319,18 +312,18 @@ mod tests {
     fn append_round_trips_and_damage_is_detected() {
         let request = append();
         let (body, parts) = encode_append(&request, &history());
-        let joined = Bytes::from(parts.concat());
-        assert_eq!(decode_append(&body, std::slice::from_ref(&joined)).unwrap().1, history());
+        let joined = [Bytes::from(parts.concat())];
+        assert_eq!(decode_append(&body, &joined).unwrap().1, history());
         let (body, _) = encode_append(&request, &TermHistory::default());
-        let (back, _) = decode_append(&body, std::slice::from_ref(&joined)).unwrap();
+        let (back, _) = decode_append(&body, &joined).unwrap();
         assert_eq!(back.entries, request.entries);
         assert_eq!(back.prev_log_id, request.prev_log_id);
-        let mut damaged = joined.to_vec();
+        let mut damaged = joined[0].to_vec();
         damaged[5000] ^= 1;
         let result = decode_append(&body, &[damaged.into()]);
         assert_eq!(result.unwrap_err(), DecodeMessageError::BlockDamaged);
         for cut in 0..body.len() {
-            assert!(decode_append(&body[..cut], std::slice::from_ref(&joined)).is_err());
+            assert!(decode_append(&body[..cut], &joined).is_err());
         }
     }
 

@@ -16,8 +16,8 @@ use super::calls::decode;
 use super::connection::PeerError;
 
 pub(crate) const DONE: u32 = 0;
-const NOT_LEADER: u32 = 1;
-const UNAVAILABLE: u32 = 2;
+pub(crate) const NOT_LEADER: u32 = 1;
+pub(crate) const UNAVAILABLE: u32 = 2;
 
 /// The caller must ask elsewhere, or again. What it asked for may have happened all the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -221,16 +221,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-    use std::task::{Context, Poll, Waker};
+    use futures_util::FutureExt;
 
     use super::*;
 
     fn next(reader: &mut FrameReader<&[u8]>) -> Frame {
-        match pin!(reader.next()).poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(frame) => frame.unwrap(),
-            Poll::Pending => unreachable!("memory is always ready"),
-        }
+        reader.next().now_or_never().expect("memory is always ready").unwrap()
     }
 
     #[test]

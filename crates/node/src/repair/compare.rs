@@ -19,6 +19,7 @@ use prost::Message;
 use thiserror::Error;
 
 use super::messages::ChangeV1;
+use super::scrub::Read;
 use super::{Finding, Repair, scrub};
 use crate::groups::catch_up;
 use crate::limits::{SCRUB_FINDINGS_MAX, VOLUME_BLOCKS_MAX};
@@ -74,10 +75,10 @@ pub(crate) struct StretchV1 {
     #[prost(message, repeated, tag = "3")]
     written: Vec<ChangeV1>,
     #[prost(uint64, tag = "4")]
-    pub(crate) bytes: u64,
+    bytes: u64,
     /// Blocks and map pages that were damaged.
     #[prost(uint64, tag = "5")]
-    pub(crate) damaged: u64,
+    damaged: u64,
     /// The damaged blocks that no other replica could supply.
     #[prost(uint64, repeated, tag = "6")]
     unrepaired: Vec<u64>,
@@ -123,11 +124,9 @@ impl Repair {
         }
         let (stretch, read) = match ask.reads {
             true => {
-                let read = scrub::read(self, replica, (ask.from, ask.end), PATIENCE).await;
-                let (stretch, read) = read.map_err(refused)?;
-                (stretch, Some(read))
+                scrub::read(self, replica, (ask.from, ask.end), PATIENCE).await.map_err(refused)?
             }
-            false => (replica.written(ask.from, ask.end).await.map_err(refused)?, None),
+            false => (replica.written(ask.from, ask.end).await.map_err(refused)?, Read::default()),
         };
         if let Some(at) = ask.snapshot {
             // A page of history that was abandoned earlier is not there to be read.
@@ -144,17 +143,19 @@ impl Repair {
             damaged: false,
         });
         let (next, applied, written) = (stretch.next, applied.0, written.collect());
-        let scrub::Read { bytes, damaged, unrepaired, unrepaired_writes } =
-            read.unwrap_or_default();
+        let Read { bytes, damaged, unrepaired } = read;
+        let (unrepaired, unrepaired_writes) =
+            unrepaired.into_iter().map(|(block, write)| (block, write.0)).unzip();
         Ok(StretchV1 { next, applied, written, bytes, damaged, unrepaired, unrepaired_writes })
     }
 }
 
 impl StretchV1 {
-    /// Each block that was not repaired, and the write that made it: 0 if that is not known.
-    pub(crate) fn unrepaired(&self) -> Vec<(u64, Sequence)> {
+    /// A write that the reply does not name counts as 0.
+    pub(crate) fn read(&self) -> Read {
         let writes = self.unrepaired_writes.iter().copied().chain(std::iter::repeat(0));
-        self.unrepaired.iter().copied().zip(writes.map(Sequence)).collect()
+        let unrepaired = self.unrepaired.iter().copied().zip(writes.map(Sequence)).collect();
+        Read { bytes: self.bytes, damaged: self.damaged, unrepaired }
     }
 
     pub(crate) fn stretch(&self) -> Stretch {
@@ -232,15 +233,11 @@ fn differing(before: &Stretch, theirs: &Stretch, after: &Stretch, range: &Range<
     blocks.iter().filter(differs).copied().collect()
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Compared {
     pub(crate) blocks: Vec<u64>,
-    /// Bytes that the other replica read.
-    pub(crate) bytes: u64,
-    /// Damage that the other replica found.
-    pub(crate) damaged: u64,
-    /// Blocks that it could not repair, and the writes that made them.
-    pub(crate) unrepaired: Vec<(u64, Sequence)>,
+    /// By the other replica.
+    pub(crate) read: Read,
 }
 
 /// Compares `before`, the reply of `mine` to `asked`, with another replica, which is asked the
@@ -263,9 +260,9 @@ pub(crate) async fn with(
             end = end.min(after.next);
             compared.blocks.extend(differing(before, &theirs, &after, &(at..end)));
         }
-        compared.bytes += said.bytes;
-        compared.damaged += said.damaged;
-        compared.unrepaired.extend(said.unrepaired());
+        compared.read.bytes += said.bytes;
+        compared.read.damaged += said.damaged;
+        compared.read.unrepaired.extend(said.read().unrepaired);
         at = end;
     }
     Ok(compared)

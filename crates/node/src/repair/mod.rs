@@ -6,14 +6,10 @@
 pub(crate) mod compare;
 pub(crate) mod messages;
 mod pages;
-mod progress;
-mod reach;
 pub(crate) mod refill;
 mod replicas;
 mod resync;
-mod rounds;
 mod scrub;
-mod scrub_state;
 mod verify;
 
 use std::cell::{Cell, RefCell};
@@ -28,13 +24,12 @@ use ballast_raft_store::pool::Pool;
 use ballast_raft_store::replica::{DamagedBlock, Replica};
 
 pub use self::compare::{Difference, Side};
-use self::progress::Rebuilds;
+use self::pages::{Progress, Rounds};
 use self::refill::LentPins;
 use self::resync::{Awaited, Incoming};
-use self::rounds::Rounds;
+pub(crate) use self::scrub::Finding;
 pub use self::scrub::ScrubNow;
-pub(crate) use self::scrub_state::Finding;
-use self::scrub_state::Scrubs;
+use self::scrub::Scrubs;
 pub use self::verify::{Layer, Verified};
 use crate::cluster_group::ClusterGroup;
 use crate::config::NodeConfig;
@@ -70,42 +65,32 @@ pub struct Repair {
     /// Interrupted resyncs, kept so that they can resume.
     broken: RefCell<BTreeMap<ReplicaId, Incoming>>,
     awaited: Awaited,
-    scrubs: Scrubs,
-    /// The resyncs that peers are pulling from here.
-    rebuilds: Rebuilds,
+    pub(crate) scrubs: Scrubs,
+    /// The resyncs that peers are pulling from here, by transfer id.
+    rebuilds: RefCell<BTreeMap<u64, Progress>>,
     rounds: RefCell<Rounds>,
     resyncs: Cell<Resyncs>,
 }
 
 impl Repair {
-    pub(crate) fn new(
-        context: &ShardContext,
-        links: &Rc<Links>,
-        transfers: &Rc<Transfers>,
-        cluster: &Rc<ClusterGroup>,
-        groups: &Rc<Groups>,
-    ) -> Rc<Self> {
+    pub(crate) fn new(context: &ShardContext, groups: &Rc<Groups>) -> Rc<Self> {
         Rc::new(Self {
             env: context.env.clone(),
             config: context.config.clone(),
             pool: context.pool.clone(),
-            links: links.clone(),
-            transfers: transfers.clone(),
-            cluster: cluster.clone(),
+            links: groups.links.clone(),
+            transfers: groups.links.transfers.clone(),
+            cluster: groups.cluster.clone(),
             groups: groups.clone(),
             pace: context.pace.clone(),
             lent_pins: LentPins::default(),
             broken: RefCell::default(),
             awaited: Awaited::default(),
             scrubs: Scrubs::load(&context.pool),
-            rebuilds: Rebuilds::default(),
+            rebuilds: RefCell::default(),
             rounds: RefCell::default(),
             resyncs: Cell::default(),
         })
-    }
-
-    pub(crate) fn scrubs(&self) -> &Scrubs {
-        &self.scrubs
     }
 
     pub(crate) fn resyncs(&self) -> Resyncs {
@@ -126,10 +111,9 @@ impl Repair {
     pub(crate) async fn run_retention(self: Rc<Self>) {
         let (mut scan, mut is_wanted) = (RoundRobin::default(), false);
         loop {
-            let env = &self.env;
             let keep = self.config.retention_bytes;
             self.transfers.evict();
-            self.lent_pins.evict(env.now());
+            self.lent_pins.evict(self.env.now());
             self.rounds.borrow_mut().retain(|to| self.motive_of(to).is_some());
             let groups = if is_wanted { self.groups.all() } else { scan.groups(&self.groups) };
             let all = self.pool.retained_bytes();
@@ -139,7 +123,7 @@ impl Repair {
                 .iter()
                 .filter(|group| group.replica().purge_target_among(keep, all).is_some());
             futures_util::future::join_all(due.map(|one| one.trim_log(keep, all))).await;
-            is_wanted = timeout(env, RETENTION_INTERVAL, wanted).await.is_some();
+            is_wanted = timeout(&self.env, RETENTION_INTERVAL, wanted).await.is_some();
         }
     }
 }

@@ -40,9 +40,9 @@ const PAGE_BLOCKS: u64 = 256;
 /// The first id of lent pins. The ids of offered pins start at 1.
 const NAMES: u64 = 1 << 63;
 
-/// How long a pin is kept after a peer last pulled from it, in seconds: longer than a reconnect
-/// takes. The pin holds data that has been overwritten since.
-const PIN_KEPT_SECONDS: u64 = 60;
+/// How long a pin is kept after a peer last pulled from it: longer than a reconnect takes. The pin
+/// holds data that has been overwritten since.
+const PIN_KEPT: Duration = Duration::from_mins(1);
 
 /// Pages that a peer may refuse in one attempt to refill a map: enough to step over a whole volume
 /// twice, and few enough for a peer that refuses all.
@@ -106,10 +106,8 @@ impl LentPins {
     /// Drops pins that are idle or fill the pool: a pin holds the data overwritten since it was
     /// taken.
     pub(crate) fn evict(&self, now: Instant) {
-        let kept = Duration::from_secs(PIN_KEPT_SECONDS);
-        self.lent
-            .borrow_mut()
-            .retain(|_, loan| now.since(loan.used) < kept && !loan.pin.fills_pool());
+        let mut lent = self.lent.borrow_mut();
+        lent.retain(|_, loan| now.since(loan.used) < PIN_KEPT && !loan.pin.fills_pool());
     }
 }
 
@@ -126,11 +124,8 @@ impl Repair {
         let reached =
             applied.wait_for(|_| replica.applied().is_some_and(|id| id.index >= ask.index));
         let reached = timeout(&self.env, Duration::from_millis(PIN_WAIT_MS_MAX), reached).await;
-        drop(
-            reached
-                .ok_or_else(|| refused("has not applied as much as the asker"))?
-                .map_err(refused)?,
-        );
+        let reached = reached.ok_or_else(|| refused("has not applied as much as the asker"))?;
+        drop(reached.map_err(refused)?);
         if replica.is_partly_resynced() || replica.is_draining() {
             return Err(refused("is being resynced itself"));
         }

@@ -45,7 +45,6 @@ impl Repair {
         let (mut held_up, mut refills) = (BTreeMap::new(), Refills::default());
         let mut scan = RoundRobin::default();
         loop {
-            let env = &self.env;
             resync::drop_stale(&self);
             self.groups.give_up_held_bases().await;
             for group in scan.groups(&self.groups) {
@@ -66,7 +65,7 @@ impl Repair {
                     false => ask_for_newer_term(&self, &group).await,
                 }
             }
-            env.sleep(ROUND).await;
+            self.env.sleep(ROUND).await;
         }
     }
 
@@ -75,21 +74,17 @@ impl Repair {
     pub(crate) async fn run_block_repair(self: Rc<Self>) {
         let mut scan = RoundRobin::within(PASS_ROUNDS);
         loop {
-            let env = &self.env;
             for replica in scan.replicas(&self.groups) {
                 for block in replica.take_damaged() {
                     self.repair_blocks(&replica, vec![block]).await;
                 }
                 // Without a leader, the peers are unreachable or have not applied those writes yet.
-                if self
-                    .groups
-                    .group(replica.group_id())
-                    .is_some_and(|group| group.followed_term().is_some())
-                {
+                let group = self.groups.group(replica.group_id());
+                if group.is_some_and(|group| group.followed_term().is_some()) {
                     self.repair_blocks(&replica, replica.torn_blocks().await).await;
                 }
             }
-            env.sleep(ROUND).await;
+            self.env.sleep(ROUND).await;
         }
     }
 }

@@ -5,20 +5,24 @@
 //! `crates/node/src/repair/refill.rs`. Each stretch read is compared with another replica. Owns
 //! order and pace: a pass goes through the replicas by id, and continues after a restart.
 
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::ReplicaId;
+use ballast_block::{ReplicaId, Sequence};
 use ballast_env::Env;
 use ballast_env::clock::{Instant, timeout};
 use ballast_raft_store::limits::SCRUB_READ_BYTES;
-use ballast_raft_store::pool::CheckpointError;
+use ballast_raft_store::pool::{CheckpointError, Pool};
 use ballast_raft_store::replica::{ReadError, Replica, Stretch};
+use prost::Message;
+use tokio::sync::Notify;
 
 use super::Repair;
 use super::compare::{self, CompareError, StretchAskV1};
-use super::scrub_state::{BlockV1, Finding};
 use crate::counter::add;
+use crate::limits::SCRUB_FINDINGS_MAX;
 
 /// Minimum scrub rate, in bytes per second: too low for a disk or host to notice. A small pool
 /// finishes within its period even if its node is restarted often.
@@ -55,13 +59,13 @@ pub struct ScrubNow {
     pub differing: usize,
 }
 
+/// What a replica has read from its disk, and the damage that it found.
 #[derive(Default)]
 pub(crate) struct Read {
     pub(crate) bytes: u64,
     pub(crate) damaged: u64,
-    pub(crate) unrepaired: Vec<u64>,
-    /// The sequence of the write that made each of those.
-    pub(crate) unrepaired_writes: Vec<u64>,
+    /// The blocks that no peer could supply, and the writes that made them.
+    pub(crate) unrepaired: Vec<(u64, Sequence)>,
 }
 
 /// Reads a local replica's blocks in `from..end`, or a prefix of them, from disk, and repairs any
@@ -73,18 +77,18 @@ pub(crate) async fn read(
     patience: Duration,
 ) -> Result<(Stretch, Read), ReadError> {
     let seen = replica.scrub(from, end, patience).await?;
-    let (mut unrepaired, mut unrepaired_writes) = (Vec::new(), Vec::new());
+    let mut unrepaired = Vec::new();
     for &damaged in &seen.damaged {
         // Peers lack a version that was overwritten meanwhile, and nobody needs it.
         if !repair.repair_blocks(replica, vec![damaged]).await
             && replica.is_still_damaged(damaged).await
         {
-            unrepaired.push(damaged.block);
-            unrepaired_writes.push(damaged.sequence.0);
+            unrepaired.push((damaged.block, damaged.sequence));
         }
     }
     let damaged = seen.damaged.len() as u64 + seen.renewed_pages;
-    repair.scrubs.renew(Finding::Unrepaired, replica.id(), (from, seen.stretch.next), &unrepaired);
+    let blocks = Vec::from_iter(unrepaired.iter().map(|&(block, _)| block));
+    repair.scrubs.renew(Finding::Unrepaired, replica.id(), (from, seen.stretch.next), &blocks);
     // Checkpoint, so that a reported repair or finding survives a crash.
     if repair.scrubs.take_unsaved() || unrepaired.len() < seen.damaged.len() {
         let problem = |error: CheckpointError| ReadError::Disk {
@@ -94,7 +98,7 @@ pub(crate) async fn read(
         repair.pool.checkpoint().await.map_err(problem)?;
     }
     repair.scrubs.note_read(seen.bytes, damaged);
-    Ok((seen.stretch, Read { bytes: seen.bytes, damaged, unrepaired, unrepaired_writes }))
+    Ok((seen.stretch, Read { bytes: seen.bytes, damaged, unrepaired }))
 }
 
 /// Reads a stretch and compares it with a peer. Returns the first block after it, and the bytes
@@ -342,6 +346,189 @@ async fn recheck(repair: &Repair) {
         };
         if let Err(error) = examine(repair, &replica, (block, block + 1), Duration::ZERO).await {
             tracing::debug!(replica = %id, block, %error, "damaged block could not be checked again");
+        }
+    }
+}
+
+/// The passes over a pool. Times are milliseconds since 1970.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct ProgressV1 {
+    /// Where the pass under way continues.
+    #[prost(message, optional, tag = "1")]
+    next: Option<BlockV1>,
+    /// The pass under way has left out something that it could not read.
+    #[prost(bool, tag = "2")]
+    has_gaps: bool,
+    /// The damage found during the pass under way.
+    #[prost(uint64, tag = "3")]
+    damaged: u64,
+    /// When the first pass began.
+    #[prost(uint64, optional, tag = "4")]
+    first_ms: Option<u64>,
+    /// When the last complete pass ended.
+    #[prost(uint64, optional, tag = "5")]
+    pub(crate) whole_ms: Option<u64>,
+    /// The damage found during the last complete pass.
+    #[prost(uint64, tag = "6")]
+    pub(crate) whole_damaged: u64,
+}
+
+impl ProgressV1 {
+    /// For how long the pool has gone without a complete pass, if a pass has ever begun.
+    pub(crate) fn unread_ms(&self, now_ms: u64) -> Option<u64> {
+        self.whole_ms.or(self.first_ms).map(|since| now_ms.saturating_sub(since))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
+struct BlockV1 {
+    #[prost(uint64, tag = "1")]
+    replica: u64,
+    #[prost(uint64, tag = "2")]
+    block: u64,
+}
+
+impl BlockV1 {
+    fn new(replica: ReplicaId, block: u64) -> Self {
+        Self { replica: replica.0, block }
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ScrubsV1 {
+    #[prost(message, required, tag = "1")]
+    progress: ProgressV1,
+    #[prost(message, repeated, tag = "2")]
+    unrepaired: Vec<BlockV1>,
+    #[prost(message, repeated, tag = "3")]
+    differing: Vec<BlockV1>,
+    #[prost(message, repeated, tag = "4")]
+    outvoted: Vec<BlockV1>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Finding {
+    /// The block is damaged, and no peer could supply it.
+    Unrepaired,
+    /// Another replica holds something else.
+    Differing,
+    /// A majority of the replicas agree on something else.
+    Outvoted,
+}
+
+/// What scrubbing has found on a pool, and how far it has come.
+///
+/// The pool's checkpoint stores both, so that a restart neither hides damage nor begins a pass
+/// again. Release 0.2.0 skips the field, which therefore needs no feature level.
+pub(crate) struct Scrubs {
+    pool: Pool,
+    pub(crate) bytes: Cell<u64>,
+    pub(crate) damaged: Cell<u64>,
+    /// Blocks that were compared with those of another replica.
+    pub(crate) compared: Cell<u64>,
+    /// Complete passes that ended since the start.
+    passes: Cell<u64>,
+    progress: Cell<ProgressV1>,
+    /// At most [`SCRUB_FINDINGS_MAX`] blocks for each [`Finding`].
+    findings: RefCell<[BTreeSet<BlockV1>; 3]>,
+    /// The findings have changed since the last checkpoint that was made for them.
+    is_unsaved: Cell<bool>,
+    /// Notified when a peer says that a block here is outvoted.
+    pub(super) recheck_now: Notify,
+}
+
+impl Scrubs {
+    pub(super) fn load(pool: &Pool) -> Self {
+        let stored = ScrubsV1::decode(pool.scrub_state()).expect("a checkpoint has a checksum");
+        let ScrubsV1 { progress, unrepaired, differing, outvoted } = stored;
+        let scrubs = Self {
+            pool: pool.clone(),
+            bytes: Cell::new(0),
+            damaged: Cell::new(0),
+            compared: Cell::new(0),
+            passes: Cell::new(0),
+            progress: Cell::new(progress),
+            findings: RefCell::new([unrepaired, differing, outvoted].map(BTreeSet::from_iter)),
+            is_unsaved: Cell::new(false),
+            recheck_now: Notify::new(),
+        };
+        scrubs.places().into_iter().for_each(|(replica, _)| scrubs.tell_outvoted(replica));
+        scrubs
+    }
+
+    pub(crate) fn progress(&self) -> ProgressV1 {
+        self.progress.get()
+    }
+
+    /// Changes the progress. The pool's next checkpoint stores it.
+    fn advance(&self, change: impl FnOnce(&mut ProgressV1)) {
+        let mut progress = self.progress.get();
+        change(&mut progress);
+        self.progress.set(progress);
+        self.hand_to_pool();
+    }
+
+    fn note_read(&self, bytes: u64, damaged: u64) {
+        add(&self.bytes, bytes);
+        add(&self.damaged, damaged);
+        self.progress.update(|old| ProgressV1 { damaged: old.damaged + damaged, ..old });
+    }
+
+    pub(crate) fn count(&self, finding: Finding) -> usize {
+        self.findings.borrow()[finding as usize].len()
+    }
+
+    pub(crate) fn of(&self, finding: Finding, id: ReplicaId) -> Vec<u64> {
+        let all = BlockV1::new(id, 0)..=BlockV1::new(id, u64::MAX);
+        self.findings.borrow()[finding as usize].range(all).map(|found| found.block).collect()
+    }
+
+    fn places(&self) -> BTreeSet<(ReplicaId, u64)> {
+        let findings = self.findings.borrow();
+        findings.iter().flatten().map(|found| (ReplicaId(found.replica), found.block)).collect()
+    }
+
+    /// Replaces a replica's findings in `from..end` with `blocks`, and returns the new ones.
+    pub(super) fn renew(
+        &self,
+        finding: Finding,
+        id: ReplicaId,
+        (from, end): (u64, u64),
+        blocks: &[u64],
+    ) -> Vec<u64> {
+        let (before, has_changed) = {
+            let places = &mut self.findings.borrow_mut()[finding as usize];
+            let range = BlockV1::new(id, from)..BlockV1::new(id, end);
+            let before = Vec::from_iter(places.extract_if(range.clone(), |_| true));
+            let available = SCRUB_FINDINGS_MAX.saturating_sub(places.len());
+            places.extend(blocks.iter().take(available).map(|&block| BlockV1::new(id, block)));
+            let has_changed = places.range(range).ne(&before);
+            (before, has_changed)
+        };
+        if has_changed {
+            self.is_unsaved.set(true);
+            self.hand_to_pool();
+            self.tell_outvoted(id);
+        }
+        blocks.iter().copied().filter(|&block| !before.contains(&BlockV1::new(id, block))).collect()
+    }
+
+    /// Whether the findings have changed since the last call.
+    fn take_unsaved(&self) -> bool {
+        self.is_unsaved.take()
+    }
+
+    fn hand_to_pool(&self) {
+        let findings = self.findings.borrow();
+        let [unrepaired, differing, outvoted] =
+            findings.each_ref().map(|blocks| blocks.iter().copied().collect());
+        let stored = ScrubsV1 { progress: self.progress.get(), unrepaired, differing, outvoted };
+        self.pool.set_scrub_state(stored.encode_to_vec().into());
+    }
+
+    fn tell_outvoted(&self, id: ReplicaId) {
+        if let Some(replica) = self.pool.replica(id) {
+            replica.set_outvoted(self.of(Finding::Outvoted, id));
         }
     }
 }

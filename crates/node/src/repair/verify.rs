@@ -16,6 +16,7 @@ use ballast_raft_store::replica::Written;
 use futures_util::future::join_all;
 
 use super::compare::{Difference, Member, Side, StretchAskV1};
+use super::scrub::Read;
 use super::{Repair, compare, scrub};
 use crate::limits::VOLUME_BLOCKS_MAX;
 
@@ -71,14 +72,7 @@ pub struct Verified {
 }
 
 impl Verified {
-    fn note(
-        &mut self,
-        layer: &Layer,
-        node: NodeId,
-        read: (u64, u64),
-        unrepaired: &[(u64, Sequence)],
-    ) {
-        let (bytes, damaged) = read;
+    fn note(&mut self, layer: &Layer, node: NodeId, Read { bytes, damaged, unrepaired }: Read) {
         let shown = unrepaired.iter().filter(|(_, write)| layer.may_show(*write));
         let shown: Vec<_> = shown.map(|&(block, _)| (node, block)).collect();
         let damaged = damaged.saturating_sub((unrepaired.len() - shown.len()) as u64);
@@ -132,7 +126,7 @@ impl Repair {
     /// Looks again at the blocks of failed reads, until they are repaired, replaced or removed.
     pub(crate) async fn run_unserved(self: Rc<Self>) {
         loop {
-            let blocks = self.groups.unserved().some().await;
+            let blocks = self.groups.unserved.some().await;
             for (group_id, block) in blocks {
                 let is_damaged = match self.groups.group(group_id) {
                     Some(group) => {
@@ -142,11 +136,11 @@ impl Repair {
                     None => false,
                 };
                 if !is_damaged {
-                    self.groups.unserved().remove(group_id, block);
+                    self.groups.unserved.remove(group_id, block);
                 }
             }
             // A look also stores the finding, so a new block does not wait for the pause.
-            timeout(&self.env, UNSERVED_PAUSE, self.groups.unserved().grown()).await;
+            timeout(&self.env, UNSERVED_PAUSE, self.groups.unserved.grown()).await;
             self.env.sleep(UNSERVED_PAUSE_MIN).await;
         }
     }
@@ -243,7 +237,7 @@ async fn stretch(
             Err(error) => _ = verified.left_out.insert(member.0.node, error.to_string()),
         }
     };
-    verified.note(layer, mine.0.node, (first.bytes, first.damaged), &first.unrepaired());
+    verified.note(layer, mine.0.node, first.read());
     let before = &first.stretch();
     let compared = others.map(|other| async move {
         let mut asks = 1;
@@ -261,12 +255,7 @@ async fn stretch(
     for (node, outcome) in join_all(compared).await {
         match outcome {
             Ok(compared) => {
-                verified.note(
-                    layer,
-                    node,
-                    (compared.bytes, compared.damaged),
-                    &compared.unrepaired,
-                );
+                verified.note(layer, node, compared.read);
                 differing.extend(compared.blocks);
             }
             Err(error) => _ = verified.left_out.insert(node, error.to_string()),

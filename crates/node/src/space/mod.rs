@@ -5,9 +5,7 @@
 //! `crates/node/src/groups/lifecycle/mod.rs`. The rules follow in [`table`]; this file connects
 //! them with clock, pool and links.
 
-mod pace;
 mod queue;
-mod report;
 mod table;
 mod usage;
 
@@ -19,19 +17,18 @@ use std::time::Duration;
 use ballast_block::NodeShard;
 use ballast_env::Env;
 use ballast_env::clock::{Instant, timeout};
-use ballast_raft_store::pool::Pool;
+use ballast_raft_store::pool::{Pool, SpaceReport};
 use ballast_volume::services::{Reservation, Waits};
+use prost::Message;
 use tokio::sync::Notify;
-
-use crate::context::ShardContext;
-use crate::peers::calls::{Call, Callee};
-use crate::peers::links::Links;
 
 pub(crate) use self::queue::SpaceClaim;
 use self::queue::Waiter;
-pub(crate) use self::report::SpaceReportV1;
-use self::report::TELL_INTERVAL;
 use self::table::SpaceTable;
+use crate::context::ShardContext;
+use crate::limits::SPACE_SPREAD_MS_MAX;
+use crate::peers::calls::{Call, Callee};
+use crate::peers::links::Links;
 
 /// How often an idle pool repeats its report: three times before that no longer counts.
 const TELL_INTERVAL_IDLE: Duration = Duration::from_millis(600);
@@ -45,11 +42,21 @@ const ASK_AGAIN: Duration = Duration::from_millis(10);
 /// proposed, so the write could no longer be refused for lack of space.
 const SPACE_ATTEMPT_MS_MAX: u64 = 3_500;
 
+/// How often a pool that is written to sends its space report.
+const TELL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The report interval while writers could use up the credit in about one normal interval.
+const TELL_INTERVAL_SHORT: Duration = Duration::from_millis(50);
+
+/// Credit below which a node reports more often, in bytes: half a second of writes to a fast disk.
+const CREDIT_SHORT: u64 = 256 << 20;
+
 pub(crate) struct Space {
     env: Env,
     pool: Pool,
     links: Rc<Links>,
-    table: SpaceTable,
+    /// The reports received, and the writes that wait.
+    pub(crate) table: SpaceTable,
     /// The shards that have sent entries of a volume here since their link came up.
     leaders: RefCell<BTreeSet<NodeShard>>,
     /// Notified when a peer may lack the report.
@@ -90,11 +97,6 @@ impl Space {
 
     pub(crate) fn is_scarce(&self, nodes: &[NodeShard]) -> bool {
         self.table.is_scarce(nodes, note_own_space(self))
-    }
-
-    /// The reports received, and the writes that wait.
-    pub(crate) fn table(&self) -> &SpaceTable {
-        &self.table
     }
 
     /// Queues for space. Returns [`Reservation::Taken`], [`Reservation::Full`], or
@@ -221,5 +223,69 @@ struct PlaceKept {
 impl Drop for PlaceKept {
     fn drop(&mut self) {
         self.space.table.queue.borrow_mut().leave(&self.place, self.space.env.now());
+    }
+}
+
+/// What a pool tells the leaders of its volumes.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct SpaceReportV1 {
+    /// The pool is writable: it is not full and has credit.
+    #[prost(bool, tag = "1")]
+    pub flag: bool,
+    /// Bytes that may be appended at once.
+    #[prost(uint64, tag = "2")]
+    pub credit: u64,
+    /// Live data fills the pool.
+    #[prost(bool, tag = "3")]
+    pub full: bool,
+    /// Bytes left for live data, if they are few and several volumes share them.
+    #[prost(uint64, optional, tag = "4")]
+    pub rest: Option<u64>,
+    /// How long the credit must last, if that is under [`SPACE_SPREAD_MS_MAX`].
+    #[prost(uint64, optional, tag = "5")]
+    pub spread_ms: Option<u64>,
+}
+
+impl SpaceReportV1 {
+    /// The report of a pool on whose credit as many as `leaders` shards draw.
+    fn new(pool: SpaceReport, leaders: u32) -> Self {
+        let SpaceReport { credit, full, rest, pass } = pool;
+        let mut report = Self { flag: credit > 0 && !full, credit, full, rest, spread_ms: None };
+        // The credit must outlast a pass of the keeper. And each leader counts on all of it, so
+        // together they must not be able to use it up between two reports.
+        let spread = pass.map(|pass| 2 * pass.max(report.interval() * leaders));
+        let spread_ms = spread.and_then(|spread| u64::try_from(spread.as_millis()).ok());
+        report.spread_ms = spread_ms.filter(|ms| *ms < SPACE_SPREAD_MS_MAX);
+        report
+    }
+
+    fn interval(&self) -> Duration {
+        if self.full || self.credit < CREDIT_SHORT { TELL_INTERVAL_SHORT } else { TELL_INTERVAL }
+    }
+
+    /// The time over which a leader spreads the credit.
+    fn spread(&self) -> Duration {
+        Duration::from_millis(self.spread_ms.unwrap_or(u64::MAX).min(SPACE_SPREAD_MS_MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credit_outlasts_the_keepers_pass_and_what_all_leaders_take_between_reports() {
+        let spread_ms = |mib: u64, pass_ms: Option<u64>, leaders| {
+            let pass = pass_ms.map(Duration::from_millis);
+            let pool = SpaceReport { credit: mib << 20, pass, ..SpaceReport::default() };
+            SpaceReportV1::new(pool, leaders).spread().as_millis()
+        };
+        assert_eq!(spread_ms(64, None, 1), 1000);
+        assert_eq!(spread_ms(64, Some(10), 1), 100);
+        assert_eq!(spread_ms(64, Some(150), 1), 300);
+        assert_eq!(spread_ms(64, Some(9_000), 1), 1000);
+        assert_eq!(spread_ms(64, Some(10), 4), 400);
+        assert_eq!(spread_ms(64, Some(10), 30), 1000);
+        assert_eq!(spread_ms(512, Some(10), 2), 800);
     }
 }

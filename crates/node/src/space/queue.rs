@@ -14,9 +14,8 @@ use ballast_env::clock::Instant;
 use ballast_volume::services::{Reservation, SpaceRequest};
 use tokio::sync::Notify;
 
-/// How long a write keeps its queue position between attempts, in milliseconds: a few round trips
-/// to its client.
-const SPACE_PLACE_MS: u64 = 1_000;
+/// How long a write keeps its queue position between attempts: a few round trips to its client.
+const PLACE_KEPT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
 pub struct SpaceClaim {
@@ -111,8 +110,7 @@ impl SpaceQueue {
 
     /// Drops the positions of writes that were not retried in time.
     pub(crate) fn remove_absent(&mut self, now: Instant) {
-        let kept = Duration::from_millis(SPACE_PLACE_MS);
-        let is_kept = |left: Instant| now.since(left) <= kept;
+        let is_kept = |left: Instant| now.since(left) <= PLACE_KEPT;
         self.places.retain(|_, waiter| waiter.left.get().is_none_or(is_kept));
         let places = &self.places;
         self.by_key.retain(|_, place| places.contains_key(place));

@@ -6,7 +6,7 @@
 //! write, it reserves space on each of the volume's nodes that has a recent report, so an admitted
 //! write is never refused. As a pool's credit runs low, writers are slowed to the rate at which its
 //! keeper frees space. They queue for that (`crates/node/src/space/queue.rs`), unless their volume
-//! keeps to its share (`crates/node/src/space/pace.rs`).
+//! keeps to its share (`Paces`).
 //!
 //! All volumes share the rest of a nearly full pool: none may take more than it leaves. So the
 //! volume that is filling the pool is held first, while its neighbours' small writes continue.
@@ -24,12 +24,11 @@ use std::time::Duration;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_block::{GroupId, NodeShard};
 use ballast_env::clock::Instant;
-use ballast_volume::services::{Reservation, SpaceRequest};
+use ballast_volume::services::Reservation;
 
-use super::pace::Paces;
+use super::SpaceReportV1;
 use super::queue::{SpaceClaim, SpaceQueue, Waiter};
-use super::report::SpaceReportV1;
-use crate::limits::{NO_SPACE_SECONDS_MAX, SPACE_AHEAD_MS};
+use crate::limits::{NO_SPACE_SECONDS_MAX, SPACE_SPREAD_MS_MAX};
 
 /// Older reports are ignored: the node lags or is gone.
 const FRESH_MAX: Duration = Duration::from_secs(2);
@@ -42,6 +41,10 @@ const LEFT_FOR_QUEUE: u64 = 2 * TRANSFER_BYTES_MAX as u64;
 /// How long a write that fits queues behind larger ones that don't before it overtakes them, in
 /// milliseconds. Counts only while no write gets space in that pool. Several passes of the keeper.
 const SPACE_WAIT_MS_MAX: u64 = 3_000;
+
+/// How far writers may run ahead of the pace that free space allows. Waits shorter than the timer's
+/// 1 ms resolution would throttle them far more than intended.
+const AHEAD: Duration = Duration::from_millis(20);
 
 /// A node's last space report, and the reservations against it.
 struct NodeSpace {
@@ -64,10 +67,11 @@ struct NodeSpace {
 struct Shares(BTreeMap<GroupId, (u64, u64)>);
 
 impl Shares {
-    /// Whether a write that adds blocks keeps its volume within its share of the pool's remaining
-    /// space.
-    fn allow(&self, claim: SpaceClaim, report: &SpaceReportV1) -> bool {
-        report.rest.is_none_or(|rest| self.taken(claim) + claim.ask.adds <= rest)
+    /// Whether a write adds blocks to a full pool, or takes its volume beyond its share of the
+    /// pool's remaining space.
+    fn hold(&self, claim: SpaceClaim, report: &SpaceReportV1) -> bool {
+        let exceeds = |rest| self.taken(claim) + claim.ask.adds > rest;
+        claim.ask.adds > 0 && (report.full || report.rest.is_some_and(exceeds))
     }
 
     fn taken(&self, claim: SpaceClaim) -> u64 {
@@ -121,7 +125,7 @@ impl NodeSpace {
 
     /// Whether a write of `bytes` must wait, for credit or for pacing.
     fn is_short(&self, bytes: u64, now: Instant) -> bool {
-        self.left() < bytes || self.next.since(now) > Duration::from_millis(SPACE_AHEAD_MS)
+        self.left() < bytes || self.next.since(now) > AHEAD
     }
 
     /// Whether a write within its volume's share must wait all the same.
@@ -209,7 +213,7 @@ impl SpaceTable {
         let mut reservation = Reservation::Taken;
         for node in nodes {
             let Some(one) = heard.get(node).filter(|one| one.counts(now)) else { continue };
-            let held = ask.adds > 0 && (one.report.full || !shares.allow(claim, &one.report));
+            let held = shares.hold(claim, &one.report);
             let overtakes = || {
                 paces.is_within_share(group_id, now)
                     && !queue.has(group_id)
@@ -258,13 +262,13 @@ fn answer(
     now: Instant,
 ) -> Option<Reservation> {
     let Ledger { heard, shares, paces } = ledger;
-    let SpaceRequest { bytes, adds, .. } = waiter.claim.ask;
+    let bytes = waiter.claim.ask.bytes;
     let (mut fits, mut in_vain) = (true, Duration::ZERO);
     let is_within_share = paces.is_within_share(waiter.claim.group_id, now);
     let (mut full, mut short) = (Vec::new(), Vec::new());
     for node in &waiter.nodes {
         let Some(one) = heard.get(node).filter(|one| one.counts(now)) else { continue };
-        if adds > 0 && (one.report.full || !shares.allow(waiter.claim, &one.report)) {
+        if shares.hold(waiter.claim, &one.report) {
             full.push(*node);
         } else if (one.is_short(bytes, now) || awaited.contains(node))
             && (!is_within_share || one.is_short_for_all(bytes))
@@ -329,11 +333,42 @@ fn charge(ledger: &mut Ledger, nodes: &[NodeShard], claim: SpaceClaim, now: Inst
     paces.take(claim.group_id, pause, now);
 }
 
+/// Each volume's share of the pace at which pools renew their credit. Writers that are slowed are
+/// served in order of arrival, which favours a deep queue. So a volume that stays within an equal
+/// share of the pace does not queue.
+#[derive(Default)]
+struct Paces {
+    /// For each volume that is writing, when its next write is due if it keeps to its share.
+    next: BTreeMap<GroupId, Instant>,
+    pruned: Instant,
+}
+
+impl Paces {
+    fn is_within_share(&self, group_id: GroupId, now: Instant) -> bool {
+        self.next.get(&group_id).is_none_or(|next| next.since(now) <= AHEAD)
+    }
+
+    /// Notes a write after which the slowest of its pools pauses for `pause`.
+    fn take(&mut self, group_id: GroupId, pause: Duration, now: Instant) {
+        if now.since(self.pruned) >= AHEAD {
+            self.next.retain(|_, next| *next > now);
+            self.pruned = now;
+        }
+        // Even the only writer has just a half, so that a newcomer finds its own half free.
+        let volumes = u32::try_from(self.next.len().max(2)).unwrap_or(u32::MAX);
+        let latest = now.after(Duration::from_millis(SPACE_SPREAD_MS_MAX));
+        let next = self.next.entry(group_id).or_insert(now);
+        *next = (*next).max(now).after(pause.saturating_mul(volumes)).min(latest);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::rc::Rc;
 
     use ballast_block::{AttachmentId, NodeId, ShardId};
+    use ballast_volume::services::Reservation::{Full, Taken, Wait};
+    use ballast_volume::services::SpaceRequest;
 
     use super::*;
     use crate::space::ASK_AGAIN;
@@ -351,6 +386,12 @@ mod tests {
 
     fn table() -> SpaceTable {
         SpaceTable::new(PATIENCE)
+    }
+
+    /// Serves the queue after a report of [`NODE`].
+    fn serve_after(table: &SpaceTable, report: SpaceReportV1, now: Instant) {
+        table.note(NODE, report, now);
+        table.serve(now);
     }
 
     fn ask(request: u64, bytes: u64) -> SpaceClaim {
@@ -371,46 +412,40 @@ mod tests {
         let neighbour = |request| SpaceClaim { group_id: GroupId(2), ..ask(request, MIB) };
         table.note(NODE, scarce(10 * MIB), NOW);
         let mut taken = 0;
-        while table.reserve(&[NODE], ask(1, MIB), NOW) == Reservation::Taken {
+        while table.reserve(&[NODE], ask(1, MIB), NOW) == Taken {
             taken += 1;
             table.note(NODE, scarce((10 - taken) * MIB), NOW);
         }
         assert_eq!(taken, 5, "as much as it leaves");
-        assert_eq!(table.reserve(&[NODE], overwrite(2, MIB), NOW), Reservation::Taken);
-        assert_eq!(table.reserve(&[NODE], neighbour(1), NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&[NODE], overwrite(2, MIB), NOW), Taken);
+        assert_eq!(table.reserve(&[NODE], neighbour(1), NOW), Taken);
         let held = enter(&table, 3, MIB, &[1]);
         table.serve(NOW);
         assert_eq!((held.answer.get(), table.held()), (None, 1));
-        assert_eq!(table.reserve(&[NODE], ask(4, MIB), NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[NODE], ask(4, MIB), NOW), Wait);
         table.give_back(GroupId(1), 2 * MIB);
-        assert_eq!(
-            table.reserve(&[NODE], ask(4, MIB), NOW),
-            Reservation::Taken,
-            "it trimmed as much"
-        );
+        assert_eq!(table.reserve(&[NODE], ask(4, MIB), NOW), Taken, "it trimmed as much");
         let mut later = ask(5, 2 * MIB);
-        assert_eq!(table.reserve(&[NODE], later, NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[NODE], later, NOW), Wait);
         later.ask.term += 1;
-        assert_eq!(table.reserve(&[NODE], later, NOW), Reservation::Taken, "it was led elsewhere");
+        assert_eq!(table.reserve(&[NODE], later, NOW), Taken, "it was led elsewhere");
         // Something was freed.
-        table.note(NODE, report(1_000 * MIB, false), NOW);
-        table.serve(NOW);
-        assert_eq!(held.answer.get(), Some(Reservation::Taken));
+        serve_after(&table, report(1_000 * MIB, false), NOW);
+        assert_eq!(held.answer.get(), Some(Taken));
         table.note(NODE, scarce(2 * MIB), NOW);
-        assert_eq!(table.reserve(&[NODE], ask(4, MIB), NOW), Reservation::Taken, "it begins anew");
+        assert_eq!(table.reserve(&[NODE], ask(4, MIB), NOW), Taken, "it begins anew");
     }
 
     #[test]
     fn a_node_that_reports_a_full_pool_admits_only_overwrites() {
         let table = table();
         let both = [NODE, OTHER];
-        assert_eq!(table.reserve(&both, ask(1, MIB), NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&both, ask(1, MIB), NOW), Taken);
         table.note(OTHER, report(100 * MIB, true), NOW);
-        assert_eq!(table.reserve(&both, ask(1, MIB), NOW), Reservation::Wait);
-        let overwrites = overwrite(1, MIB);
-        assert_eq!(table.reserve(&both, overwrites, NOW), Reservation::Taken);
-        assert_eq!(table.reserve(&[NODE], ask(1, MIB), NOW), Reservation::Taken);
-        assert_eq!(table.reserve(&both, ask(1, MIB), NOW.after(FRESH_MAX * 2)), Reservation::Taken);
+        assert_eq!(table.reserve(&both, ask(1, MIB), NOW), Wait);
+        assert_eq!(table.reserve(&both, overwrite(1, MIB), NOW), Taken);
+        assert_eq!(table.reserve(&[NODE], ask(1, MIB), NOW), Taken);
+        assert_eq!(table.reserve(&both, ask(1, MIB), NOW.after(FRESH_MAX * 2)), Taken);
     }
 
     #[test]
@@ -422,29 +457,26 @@ mod tests {
         table.serve(NOW);
         assert_eq!((held.answer.get(), table.held()), (None, 1));
         // An overwrite does not queue behind the held write.
-        let overwrites = overwrite(2, MIB);
-        assert_eq!(table.reserve(&[NODE], overwrites, NOW), Reservation::Taken);
-        table.note(NODE, report(100 * MIB, true), at(59));
-        table.serve(at(59));
+        assert_eq!(table.reserve(&[NODE], overwrite(2, MIB), NOW), Taken);
+        serve_after(&table, report(100 * MIB, true), at(59));
         assert_eq!(held.answer.get(), None);
-        table.note(NODE, report(100 * MIB, false), at(59));
-        table.serve(at(59));
-        assert_eq!((held.answer.get(), table.held()), (Some(Reservation::Taken), 0));
+        serve_after(&table, report(100 * MIB, false), at(59));
+        assert_eq!((held.answer.get(), table.held()), (Some(Taken), 0));
         table.note(NODE, report(100 * MIB, true), at(60));
         let late = enter(&table, 3, MIB, &[1]);
         table.serve(at(60));
-        assert_eq!(late.answer.get(), Some(Reservation::Full), "it came at the beginning");
+        assert_eq!(late.answer.get(), Some(Full), "it came at the beginning");
     }
 
     #[test]
     fn without_credit_writes_wait_for_the_next_space_report() {
         let table = table();
         table.note(NODE, report(MIB / 2, false), NOW);
-        assert_eq!(table.reserve(&[NODE], ask(1, MIB), NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[NODE], ask(1, MIB), NOW), Wait);
         table.remove(NODE);
-        assert_eq!(table.reserve(&[NODE], ask(1, MIB), NOW), Reservation::Taken, "it is gone");
+        assert_eq!(table.reserve(&[NODE], ask(1, MIB), NOW), Taken, "it is gone");
         table.note(NODE, report(10 * MIB, false), NOW);
-        assert_eq!(table.reserve(&[NODE], ask(1, MIB), NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&[NODE], ask(1, MIB), NOW), Taken);
     }
 
     /// If the credit is not renewed, writers keep slowing down and never use all of it.
@@ -455,9 +487,9 @@ mod tests {
         let (mut now, mut taken, mut marks) = (NOW, 0, Vec::new());
         for _ in 0..10_000 {
             match table.reserve(&[NODE], ask(1, 16 << 10), now) {
-                Reservation::Taken => taken += 16 << 10,
-                Reservation::Wait => now = now.after(ASK_AGAIN),
-                Reservation::Full => unreachable!("nobody said so"),
+                Taken => taken += 16 << 10,
+                Wait => now = now.after(ASK_AGAIN),
+                Full => unreachable!("nobody said so"),
             }
             if now.since(NOW) > Duration::from_secs(marks.len() as u64 + 1) {
                 marks.push(taken / MIB);
@@ -478,7 +510,7 @@ mod tests {
             let mut taken = 0;
             for now in (0..1000).map(|ms| NOW.after(Duration::from_millis(ms))) {
                 table.note(node, SpaceReportV1 { spread_ms, ..report(64 * MIB, false) }, now);
-                while table.reserve(&[node], ask(1, 64 << 10), now) == Reservation::Taken {
+                while table.reserve(&[node], ask(1, 64 << 10), now) == Taken {
                     taken += 64 << 10;
                 }
             }
@@ -498,12 +530,12 @@ mod tests {
             table.serve(now);
             let served = greedy.extract_if(.., |waiter| waiter.answer.get().is_some());
             served.for_each(|waiter| table.queue.borrow_mut().remove(&waiter));
-            assert_eq!(table.reserve(&[node], small, now), Reservation::Taken);
+            assert_eq!(table.reserve(&[node], small, now), Taken);
         }
         let written = requests.start - 32;
         assert!((22..=26).contains(&written), "{written} MiB beside the other's 8");
         let later = NOW.after(Duration::from_secs(1));
-        let more = (0..1000).filter(|_| table.reserve(&[node], small, later) == Reservation::Taken);
+        let more = (0..1000).filter(|_| table.reserve(&[node], small, later) == Taken);
         assert!(more.count() < 50, "beyond its share it waits like the other");
     }
 
@@ -512,10 +544,10 @@ mod tests {
         let (table, node) = (table(), NODE);
         table.keep(&[node], MIB);
         table.note(node, report(MIB, false), NOW);
-        assert_eq!(table.reserve(&[node], ask(1, 8192), NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[node], ask(1, 8192), NOW), Wait);
         table.let_go(&[node], MIB);
         table.note(node, report(MIB, false), NOW);
-        assert_eq!(table.reserve(&[node], ask(1, 8192), NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&[node], ask(1, 8192), NOW), Taken);
     }
 
     /// Waits as `wait_for_space` does.
@@ -532,21 +564,16 @@ mod tests {
         let large = enter(&table, 1, MIB, &[1]);
         table.serve(NOW);
         // Neither a new write nor one queued later overtakes the large write.
-        assert_eq!(table.reserve(&[NODE], ask(9, 4096), NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[NODE], ask(9, 4096), NOW), Wait);
         let small = enter(&table, 2, 4096, &[1]);
         table.serve(NOW);
         assert_eq!((large.answer.get(), small.answer.get()), (None, None));
         // Writes to other nodes do not wait for it.
-        assert_eq!(table.reserve(&[OTHER], ask(9, MIB), NOW), Reservation::Taken);
-        table.note(NODE, report(2 * MIB, false), NOW);
-        table.serve(NOW);
+        assert_eq!(table.reserve(&[OTHER], ask(9, MIB), NOW), Taken);
+        serve_after(&table, report(2 * MIB, false), NOW);
         let later = NOW.after(Duration::from_secs(2));
-        table.note(NODE, report(2 * MIB, false), later);
-        table.serve(later);
-        assert_eq!(
-            (large.answer.get(), small.answer.get()),
-            (Some(Reservation::Taken), Some(Reservation::Taken))
-        );
+        serve_after(&table, report(2 * MIB, false), later);
+        assert_eq!((large.answer.get(), small.answer.get()), (Some(Taken), Some(Taken)));
     }
 
     #[test]
@@ -557,13 +584,11 @@ mod tests {
         let small = enter(&table, 2, 4096, &[1]);
         table.serve(NOW);
         let later = NOW.after(Duration::from_millis(SPACE_WAIT_MS_MAX));
-        table.note(NODE, report(MIB / 2, false), later);
-        table.serve(later);
-        assert_eq!((large.answer.get(), small.answer.get()), (None, Some(Reservation::Taken)));
+        serve_after(&table, report(MIB / 2, false), later);
+        assert_eq!((large.answer.get(), small.answer.get()), (None, Some(Taken)));
         let in_the_end = later.after(Duration::from_secs(NO_SPACE_SECONDS_MAX));
-        table.note(NODE, report(MIB / 2, false), in_the_end);
-        table.serve(in_the_end);
-        assert_eq!(large.answer.get(), Some(Reservation::Full));
+        serve_after(&table, report(MIB / 2, false), in_the_end);
+        assert_eq!(large.answer.get(), Some(Full));
     }
 
     #[test]
@@ -575,15 +600,13 @@ mod tests {
         table.queue.borrow_mut().leave(&first, NOW);
         let again = enter(&table, 1, MIB, &[1]);
         let soon = NOW.after(Duration::from_millis(100));
-        table.note(NODE, report(MIB, false), soon);
-        table.serve(soon);
-        assert_eq!((again.answer.get(), second.answer.get()), (Some(Reservation::Taken), None));
+        serve_after(&table, report(MIB, false), soon);
+        assert_eq!((again.answer.get(), second.answer.get()), (Some(Taken), None));
         // A write that is not retried blocks no other.
         let third = enter(&table, 3, MIB, &[1]);
         table.queue.borrow_mut().leave(&third, soon);
         let later = soon.after(Duration::from_secs(2));
-        table.note(NODE, report(MIB, false), later);
-        table.serve(later);
-        assert_eq!(second.answer.get(), Some(Reservation::Taken));
+        serve_after(&table, report(MIB, false), later);
+        assert_eq!(second.answer.get(), Some(Taken));
     }
 }

@@ -16,7 +16,6 @@ use ballast_volume::volume_group::VolumeGroup;
 use futures_util::StreamExt;
 
 use super::Upkeep;
-use super::returns::{Presence, Returns};
 use crate::groups::hand_over;
 
 const ROUND: Duration = Duration::from_secs(1);
@@ -34,6 +33,10 @@ const SHED_PAUSE: Duration = Duration::from_mins(1);
 /// Leaderships that a shard hands over at a time: few enough that their elections don't delay each
 /// other (hazard **election-storm**).
 const HAND_OVERS_MAX: usize = 16;
+
+/// How long a node must have been back before it gets leaders. Hosts have reconnected by then, and
+/// a node that fails at every start gets none.
+const STEADY: Duration = Duration::from_secs(10);
 
 impl Upkeep {
     /// Gives each leadership to a member that is in sync, so that no host waits for an election
@@ -161,7 +164,7 @@ impl Upkeep {
     /// Whether the volume is led here instead of on `place`.
     fn owes(&self, member: &VolumeGroup, place: NodeShard) -> bool {
         member.leads()
-            && !self.groups.held_leads().has(member.group())
+            && !self.groups.held_leads.has(member.group())
             && [self.followed_writer(member), self.preferred(member)].contains(&Some(place.node))
             && self.groups.other_members(member.group()).iter().any(|(other, _)| *other == place)
     }
@@ -225,5 +228,48 @@ impl Upkeep {
             }
         });
         moved.await;
+    }
+}
+
+/// One look at a shard.
+#[derive(Clone, Copy)]
+struct Presence {
+    /// The process of its pool, by the cluster's state.
+    incarnation: u64,
+    /// By the boot counter, which a new mark raises too. So only a first look goes by this.
+    may_have_restarted: bool,
+    may_lead: bool,
+}
+
+impl Presence {
+    fn continues(self, last: Self) -> bool {
+        (self.incarnation, self.may_lead) == (last.incarnation, last.may_lead)
+    }
+}
+
+/// Notices the shards that have come back: from a restart, a lost link or maintenance. Has the last
+/// look at each shard, and when that changed unless it was told since.
+#[derive(Default)]
+struct Returns(Option<BTreeMap<NodeShard, (Presence, Option<Instant>)>>);
+
+impl Returns {
+    /// Takes a look at all shards, and names each once that has returned and stayed.
+    fn note(&mut self, now: Instant, all: Vec<(NodeShard, Presence)>) -> Vec<NodeShard> {
+        let (is_first, before) = (self.0.is_none(), self.0.take().unwrap_or_default());
+        let (seen, mut returned) = (self.0.insert(BTreeMap::new()), Vec::new());
+        for (node, presence) in all {
+            let mut changed = match before.get(&node) {
+                Some((last, changed)) if presence.continues(*last) => *changed,
+                Some(_) => Some(now),
+                // It may have handed its leaders over and restarted before the first look. One that
+                // appears later has only just got a volume in common with this shard.
+                None => (is_first && presence.may_have_restarted).then_some(now),
+            };
+            if changed.take_if(|at| presence.may_lead && now.since(*at) >= STEADY).is_some() {
+                returned.push(node);
+            }
+            seen.insert(node, (presence, changed));
+        }
+        returned
     }
 }

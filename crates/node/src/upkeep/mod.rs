@@ -8,7 +8,6 @@ mod erasure;
 mod leaders;
 mod maintenance;
 mod readiness;
-mod returns;
 
 use std::rc::Rc;
 
@@ -47,8 +46,6 @@ pub struct Upkeep {
 impl Upkeep {
     pub(crate) fn new(
         context: &ShardContext,
-        links: &Rc<Links>,
-        cluster: &Rc<ClusterGroup>,
         groups: &Rc<Groups>,
         hosts: &Rc<Hosts>,
         admin: &Rc<Admin>,
@@ -59,8 +56,8 @@ impl Upkeep {
             shard: context.shard,
             pool: context.pool.clone(),
             opened: context.env.now(),
-            links: links.clone(),
-            cluster: cluster.clone(),
+            links: groups.links.clone(),
+            cluster: groups.cluster.clone(),
             groups: groups.clone(),
             hosts: hosts.clone(),
             admin: admin.clone(),

@@ -44,7 +44,7 @@ pub(super) fn over_limit_on(node: &Node, sizes: Sizes, calm: bool) -> Option<Str
         // Even a full queue accepts small frames.
         (
             "queue to a peer",
-            node.admin().peer_queue_bytes(),
+            node.modules().links.queued_bytes_max(),
             PEER_QUEUE_BYTES_MAX + TRANSFER_BYTES_MAX,
         ),
         ("not yet durable", stats.pending_bytes, pending),

@@ -22,7 +22,8 @@ impl Ballast {
         let mut seen = first.admin().observation();
         for shard in self.shards() {
             let report = |id: NodeId| {
-                let is_admitted = |it: &Node| shard == first.shard() || it.admin().is_known_pool();
+                let is_admitted =
+                    |it: &Node| shard == first.shard() || it.modules().groups.is_known_pool();
                 let node = answering(id, shard).filter(is_admitted)?;
                 Some((id.at(shard), node.admin().report(Cover::All)))
             };
@@ -44,7 +45,7 @@ impl Ballast {
             let damaged = stats.damaged_blocks + recovery.damaged_entries;
             coverage.mark_if(has_restarted && recovery.replayed_records > 0, Mark::Replay);
             coverage.mark_if(damaged > 0, Mark::DamageFound);
-            coverage.mark_if(node.admin().peer_queue_bytes() > 0, Mark::PeerBacklog);
+            coverage.mark_if(node.modules().links.queued_bytes_max() > 0, Mark::PeerBacklog);
             coverage.mark_if(node.pool().space_report().full, Mark::PoolFull);
         }
         for volume in 0..self.0.sizes.volumes {

@@ -56,10 +56,6 @@ impl Attachments {
 }
 
 impl Groups {
-    pub(crate) fn attachments(&self) -> &Attachments {
-        &self.attachments
-    }
-
     pub(crate) fn attachment_alive_here(&self, ask: AliveAskV1) -> AliveV1 {
         AliveV1 { is_alive: self.attachments.holds(AttachmentId(ask.attachment)), client: None }
     }
@@ -91,13 +87,8 @@ impl Groups {
         Ok(outcome)
     }
 
-    /// Whether the node that serves `writer` answers, and still holds its attachment.
-    pub(crate) async fn is_alive_at_its_node(&self, group_id: GroupId, writer: Writer) -> bool {
-        self.ask_serving_node(group_id, writer).await.is_alive
-    }
-
     /// Asks the node that serves `writer` about it. A node that does not answer holds nothing.
-    pub(super) async fn ask_serving_node(&self, group_id: GroupId, writer: Writer) -> AliveV1 {
+    pub(crate) async fn ask_serving_node(&self, group_id: GroupId, writer: Writer) -> AliveV1 {
         let (attachment, generation) = (writer.attachment.0, writer.generation.0);
         let unleased_of = writer.epoch.is_none().then_some(group_id.0);
         let ask = AliveAskV1 { attachment, generation, unleased_of };
@@ -135,7 +126,7 @@ async fn admit(
     if let Some(writer) = writer
         && writer.attachment.0 != attachment
         && (lease.is_none() || ask.spares_living)
-        && groups.is_alive_at_its_node(member.group_id(), writer).await
+        && groups.ask_serving_node(member.group_id(), writer).await.is_alive
     {
         return Ok(AttachOutcome::Held(writer.node));
     }

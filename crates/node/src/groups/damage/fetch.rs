@@ -84,23 +84,8 @@ pub(crate) enum Told {
 }
 
 impl Groups {
-    /// Asks the other replicas in turn for their copy of a block that is damaged here.
-    pub(crate) async fn fetch_block(
-        &self,
-        group_id: GroupId,
-        wanted: DamagedBlock,
-    ) -> Option<Payload> {
-        let found = self.find_block(group_id, wanted, None).await;
-        found.inspect_err(|_| self.unserved.add(group_id, wanted.block)).ok()
-    }
-
-    /// The blocks for which [`Self::fetch_block`] found no copy.
-    pub(crate) fn unserved(&self) -> &Unserved {
-        &self.unserved
-    }
-
-    /// Like [`Self::fetch_block`], and tells why there is no copy. `receiver` is the replica that
-    /// needs the block from this one, and so won't get it in any other way.
+    /// Asks the other replicas in turn for their copy of a block that is damaged here. `receiver`
+    /// is the replica that needs the block from this one, and so won't get it in any other way.
     pub(crate) async fn find_block(
         &self,
         group_id: GroupId,
@@ -149,11 +134,8 @@ impl Groups {
         if ask.branch != ONLY_BRANCH {
             return Err(refused(format!("branch {} is not supported", ask.branch)));
         }
-        let wanted = DamagedBlock {
-            block: ask.block,
-            sequence: ballast_block::Sequence(ask.sequence),
-            crc: ask.crc,
-        };
+        let wanted =
+            DamagedBlock { block: ask.block, sequence: Sequence(ask.sequence), crc: ask.crc };
         // A predecessor that is still on this pool may have the last good copy.
         let mut copies = self.pool.replicas();
         copies.retain(|replica| {

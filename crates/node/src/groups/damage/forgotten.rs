@@ -11,7 +11,6 @@
 use std::collections::BTreeSet;
 
 use ballast_block::{NodeShard, ReplicaId};
-use ballast_raft_store::types::{log_id, term_of};
 use ballast_volume::raft::Group;
 use ballast_volume::raft::in_sync::is_majority;
 use futures_util::future::join_all;
@@ -19,7 +18,7 @@ use futures_util::future::join_all;
 use crate::groups::Groups;
 use crate::peers::calls::{Call, Callee, decode, refused};
 use crate::peers::connection::{Connection, PeerError};
-use crate::peers::forgotten::{ANSWER_MAX, ForgottenV1, LogEndV1};
+use crate::peers::raft_net::{ForgottenV1, LogEndV1, RECORD_MAX};
 use crate::peers::wire::Frame;
 
 /// Marks this replica suspect if it really lacks the entry that it acknowledged.
@@ -27,7 +26,7 @@ pub(crate) async fn answer_forgotten(
     group: &Group,
     message: ForgottenV1,
 ) -> Result<bool, PeerError> {
-    let entry = log_id(message.entry_term, message.entry_index);
+    let entry = message.entry();
     let has_forgotten = group.has_forgotten(message.term, entry).await.map_err(refused)?;
     if has_forgotten {
         tracing::error!(replica = %group.replica().id(), term = message.term, %entry,
@@ -59,10 +58,10 @@ pub(crate) async fn tell_end(groups: &Groups, group: &Group, suspect: ReplicaId)
     if group.replica().settle_log().await.is_err() {
         return false;
     }
-    let message = LogEndV1 { term, entry_term: term_of(&last), entry_index: last.index };
+    let message = LogEndV1::new(term, last);
     let told = members.iter().map(async |(node, to, connection)| {
         let frame = message.frame(Callee::replica(*node, group.id(), *to));
-        let answer = connection.call(&groups.env, frame, ANSWER_MAX).await;
+        let answer = connection.call(&groups.env, frame, RECORD_MAX).await;
         let votes = votes(*to, &answer);
         (to.0, votes || answer.is_ok(), votes)
     });
@@ -88,6 +87,5 @@ fn votes(member: ReplicaId, answer: &Result<Frame, PeerError>) -> bool {
 
 /// Records the end of the leader's log, and replies whether this member will vote.
 pub(crate) async fn answer_log_end(group: &Group, message: LogEndV1) -> Result<bool, PeerError> {
-    let last = log_id(message.entry_term, message.entry_index);
-    group.replica().learn_end(message.term, last).await.map_err(refused)
+    group.replica().learn_end(message.term, message.entry()).await.map_err(refused)
 }

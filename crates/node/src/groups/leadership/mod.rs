@@ -107,10 +107,6 @@ impl MovedV1 {
 }
 
 impl Groups {
-    pub(crate) fn held_leads(&self) -> &HeldLeads {
-        &self.held_leads
-    }
-
     /// Transfers leadership to another connected, in-sync member, and returns that member's shard.
     /// Prefers the next replica by id, so that repeated transfers reach every member in turn.
     pub(crate) async fn pass_lead_on(&self, group: &Group) -> Option<NodeShard> {

@@ -101,11 +101,6 @@ impl Groups {
         self.env.spawn(self.clone().wake_in_turn(led));
     }
 
-    /// Whether the pool has so many replicas that they start asleep.
-    pub(in crate::groups) fn starts_asleep(&self, replicas: usize) -> bool {
-        replicas > self.awake_max()
-    }
-
     /// Runs until no group is dormant.
     pub(in crate::groups) async fn wake_in_turn(self: Rc<Self>, mut dormant: Vec<Group>) {
         // Each node begins with those that it led. For the others, the nodes differ in their order,

@@ -67,7 +67,7 @@ impl NodeServices for Services {
     }
 
     fn give_back(&self, bytes: u64) {
-        self.space.table().give_back(self.group_id, bytes);
+        self.space.table.give_back(self.group_id, bytes);
     }
 
     fn fetch_block(
@@ -76,7 +76,11 @@ impl NodeServices for Services {
         wanted: DamagedBlock,
     ) -> LocalBoxFuture<'static, Option<Payload>> {
         let groups = self.groups.upgrade();
-        Box::pin(async move { groups?.fetch_block(group_id, wanted).await })
+        Box::pin(async move {
+            let groups = groups?;
+            let found = groups.find_block(group_id, wanted, None).await;
+            found.inspect_err(|_| groups.unserved.add(group_id, wanted.block)).ok()
+        })
     }
 
     fn is_lost_everywhere(&self, lost: LostBlock) -> LocalBoxFuture<'static, bool> {
@@ -123,7 +127,7 @@ impl Groups {
         }
         changes::limit_space(&self.cluster.state(), &replica);
         let home = self.home_of(group_id);
-        let net = RaftNet::new(&self.links, &self.transfers, replica.clone(), home);
+        let net = RaftNet::new(&self.links, replica.clone(), home);
         let services =
             Rc::new(Services { groups: Rc::downgrade(self), space: self.space.clone(), group_id });
         let started = VolumeGroup::start(

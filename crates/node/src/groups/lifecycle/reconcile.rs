@@ -54,7 +54,6 @@ impl Groups {
         let mut queue = WorkQueue::new(Rc::default(), ROUND_MAX);
         let mut changes = self.cluster.changes();
         loop {
-            let env = &self.env;
             changes.seen();
             registration::check_is_latest(&self);
             if self.refusal().is_some() {
@@ -75,7 +74,7 @@ impl Groups {
                     return self.refuse("shard 0 of this node takes no part any more");
                 },
                 () = self.doubts.resolved.notified() => {}
-                () = env.sleep(pause(&queue, env.now())) => {}
+                () = self.env.sleep(pause(&queue, self.env.now())) => {}
             }
         }
     }
@@ -104,7 +103,7 @@ async fn start_existing(groups: &Rc<Groups>) {
         return;
     }
     let (mut in_doubt, mut dormant, replicas) = (Vec::new(), Vec::new(), groups.pool.replicas());
-    let starts_asleep = groups.starts_asleep(replicas.len());
+    let starts_asleep = replicas.len() > groups.awake_max();
     for replica in replicas {
         let group_id = replica.group_id();
         let is_running = groups.volume_groups.borrow().contains_key(&group_id);
@@ -151,7 +150,7 @@ async fn start_existing(groups: &Rc<Groups>) {
 
 async fn form_cluster(groups: &Rc<Groups>) {
     let Some(cluster) = groups.cluster.member() else { return };
-    let (node, own) = (groups.config.node, cluster.group().replica());
+    let (node, own) = (groups.config.node, cluster.group.replica());
     let is_first = match groups.config.lists_nodes() {
         true => groups.config.founders().first() == Some(&node),
         false => registration::is_creating(groups),
@@ -164,7 +163,7 @@ async fn form_cluster(groups: &Rc<Groups>) {
 
 /// How long the next round may wait for a change.
 fn pause(queue: &WorkQueue<GroupId>, now: Instant) -> Duration {
-    Some(queue.full_pass_at().since(now))
+    Some(queue.full_pass_at.since(now))
         .filter(|left| !left.is_zero())
         .map_or(ROUND_MAX, |left| left.min(ROUND_MAX))
 }
@@ -173,11 +172,11 @@ fn pause(queue: &WorkQueue<GroupId>, now: Instant) -> Duration {
 fn due_replicas(groups: &Groups, queue: &mut WorkQueue<GroupId>) -> Vec<(Replica, Option<Volume>)> {
     let (state, pool) = (groups.cluster.state(), groups.pool.id());
     if state.pool(pool).is_none_or(|pool| pool.shard != groups.shard) {
-        queue.set_full_pass_at(groups.env.now());
+        queue.full_pass_at = groups.env.now();
     }
     let rounds = groups.volume_groups.borrow().len().div_ceil(FULL_PASS_GROUPS_PER_ROUND).max(1);
     let rounds = rounds.max(state.replica_count().div_ceil(FULL_PASS_RECORDS_PER_ROUND));
-    queue.set_full_pass_every(ROUND_MAX * u32::try_from(rounds).expect("a pool has few replicas"));
+    queue.full_pass_every = ROUND_MAX * u32::try_from(rounds).expect("a pool has few replicas");
     let own = match groups.take_due(queue) {
         Due { keys: ids, is_full_pass: false } => {
             let mut some: Vec<_> = ids.iter().flat_map(|&id| state.all_replicas_of(id)).collect();

@@ -323,7 +323,7 @@ impl Groups {
 
     /// Whether peers would admit this shard as the pool that the cluster has there. A report that
     /// another shard passes on has seen no handshake.
-    pub(crate) fn is_known_pool(&self) -> bool {
+    pub fn is_known_pool(&self) -> bool {
         let own = self.links.identity();
         let is_own = |known: &Pool| {
             (known.place(), self.refusal()) == (own.place(), None)

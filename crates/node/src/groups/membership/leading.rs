@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ballast_block::ReplicaId;
+use ballast_block::{GroupId, ReplicaId};
 use ballast_raft_store::types::{
     EntryPayload, Member, Membership, StoredMembership, TypeConfig, log_id,
 };
@@ -84,15 +84,8 @@ impl<'a> Leading<'a> {
     /// that. A leader outside that half hands over instead. openraft would let it lead on without a
     /// vote, and then hand over without shutting its read gate.
     pub(super) async fn leave_joint(&self) {
-        self.finish_joint(false).await;
-    }
-
-    /// Like [`Self::leave_joint`], but the former voters stay as learners.
-    pub(super) async fn leave_joint_keeping_members(&self) {
-        self.finish_joint(true).await;
-    }
-
-    async fn finish_joint(&self, retain: bool) {
+        // Every node is a member of the cluster group, so its former voters stay as learners.
+        let retain = self.group.id() == GroupId::CLUSTER;
         let next = self.membership().get_joint_config().last().expect("it is joint");
         if next.contains(&self.group.replica().id().0) {
             let finish = ChangeMembers::AddVoterIds(BTreeSet::new());

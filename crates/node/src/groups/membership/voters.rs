@@ -156,7 +156,7 @@ async fn void_certificates(groups: &Groups, leading: &Leading<'_>, node: NodeId)
 
 async fn take(groups: &Groups, leading: &Leading<'_>, step: Step) {
     match step {
-        Step::LeaveJoint => leading.leave_joint_keeping_members().await,
+        Step::LeaveJoint => leading.leave_joint().await,
         Step::AddLearners(learners) => leading.add_learners(learners).await,
         Step::RemoveLearners(learners) => leading.remove_learners(learners).await,
         Step::Record(change) => {

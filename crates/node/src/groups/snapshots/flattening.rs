@@ -42,25 +42,38 @@ pub(crate) struct Counted {
     too_large_at: Option<(Sequence, u64)>,
 }
 
-/// One clone at a time, so that each check for room counts the flattens that began before.
-const SCHEDULE: Schedule = Schedule::on_change(SAFETY_PASS).concurrency(1);
+/// Why a clone is flattened. Each reason has a controller of its own, because the counts for
+/// deleted bases may take long.
+#[derive(Clone, Copy)]
+pub(crate) enum FlattenReason {
+    /// It is deep. It is flattened as soon as it is ready, before it has a snapshot that would keep
+    /// the chain.
+    Depth,
+    /// Its deleted base keeps more space than a copy would take.
+    DeletedBase,
+}
 
-/// Flattens a deep clone as soon as it is ready, before it has a snapshot that would keep the
-/// chain. Separate from [`DeletedBases`], whose counts may take long.
-pub(crate) struct DeepClones(pub(crate) Rc<Groups>);
+pub(crate) struct Flattening(pub(crate) Rc<Groups>, pub(crate) FlattenReason);
 
-impl Controller for DeepClones {
+impl Flattening {
+    fn watches(&self, volume: &Volume) -> bool {
+        match self.1 {
+            FlattenReason::Depth => volume.depth() >= CLONE_DEPTH_MAX,
+            FlattenReason::DeletedBase => volume.can_be_flattened(),
+        }
+    }
+}
+
+impl Controller for Flattening {
     type Key = GroupId;
     type Memory = Counted;
 
-    const SCHEDULE: Schedule = SCHEDULE;
+    /// One clone at a time, so that each check for room counts the flattens that began before.
+    const SCHEDULE: Schedule = Schedule::on_change(SAFETY_PASS).concurrency(1);
 
     fn all(&self, state: &ClusterState) -> Vec<GroupId> {
-        state
-            .volumes()
-            .filter(|volume| is_deep(volume))
-            .map(|volume| volume.part.group_id)
-            .collect()
+        let watched = state.volumes().filter(|volume| self.watches(volume));
+        watched.map(|volume| volume.part.group_id).collect()
     }
 
     fn due(&self, old: &ClusterState, new: &ClusterState) -> Vec<GroupId> {
@@ -68,32 +81,36 @@ impl Controller for DeepClones {
     }
 
     async fn reconcile(&self, id: GroupId, counted: &mut Counted) -> Requeue {
-        let groups = &*self.0;
-        if !is_on_pool(groups, id, is_deep) {
+        let Self(groups, reason) = self;
+        if !is_on_pool(groups, id, |volume| self.watches(volume)) {
             return Requeue::Done;
         }
-        if let Some((member, clone)) = candidate(groups, id)
-            && !serves_a_reader(&groups.cluster.state(), &clone)
-        {
-            let base = |state: &ClusterState| Some(state.snapshot(clone.held()?)?.1.data_bytes);
-            let at_most = base(&groups.cluster.state()).unwrap_or(0);
-            let percent = SNAPSHOT_POOL_PERCENT_MAX;
-            if !flatten_if_room(groups, &member, &clone, at_most, percent).await
-                && let Some(bytes) = count(groups, &member, u64::MAX, counted).await
-            {
-                flatten_if_room(groups, &member, &clone, bytes, percent).await;
-            }
+        match reason {
+            FlattenReason::Depth => shorten_chain(groups, id, counted).await,
+            FlattenReason::DeletedBase => free_base(groups, id, counted).await,
         }
+        // Neither the deletion of a base nor its growth changes the clone's record.
         Requeue::Within(ROUND)
     }
 }
 
-fn is_deep(volume: &Volume) -> bool {
-    volume.depth() >= CLONE_DEPTH_MAX
+async fn shorten_chain(groups: &Groups, id: GroupId, counted: &mut Counted) {
+    let Some((member, clone)) = candidate(groups, id) else { return };
+    if serves_a_reader(&groups.cluster.state(), &clone) {
+        return;
+    }
+    let base = |state: &ClusterState| Some(state.snapshot(clone.held()?)?.1.data_bytes);
+    let at_most = base(&groups.cluster.state()).unwrap_or(0);
+    let percent = SNAPSHOT_POOL_PERCENT_MAX;
+    if !flatten_if_room(groups, &member, &clone, at_most, percent).await
+        && let Some(bytes) = count(groups, &member, u64::MAX, counted).await
+    {
+        flatten_if_room(groups, &member, &clone, bytes, percent).await;
+    }
 }
 
 /// Whether the group's volume is `such`, and has a replica on this pool.
-fn is_on_pool(groups: &Groups, id: GroupId, such: fn(&Volume) -> bool) -> bool {
+fn is_on_pool(groups: &Groups, id: GroupId, such: impl Fn(&Volume) -> bool) -> bool {
     let state = groups.cluster.state();
     state.volume_of_group(id).is_some_and(such)
         && state.members_of(id).any(|replica| replica.pool == groups.pool.id())
@@ -110,46 +127,14 @@ fn serves_a_reader(state: &ClusterState, clone: &Volume) -> bool {
         && state.volume(id).is_some_and(Volume::has_only_readers)
 }
 
-/// Flattens a clone whose deleted base keeps more space than a copy would take.
-pub(crate) struct DeletedBases(pub(crate) Rc<Groups>);
-
-impl Controller for DeletedBases {
-    type Key = GroupId;
-    type Memory = Counted;
-
-    const SCHEDULE: Schedule = SCHEDULE;
-
-    fn all(&self, state: &ClusterState) -> Vec<GroupId> {
-        state
-            .volumes()
-            .filter(|volume| volume.can_be_flattened())
-            .map(|volume| volume.part.group_id)
-            .collect()
+async fn free_base(groups: &Groups, id: GroupId, counted: &mut Counted) {
+    let is_on_deleted = |state: &ClusterState| {
+        state.volume_of_group(id).is_some_and(|clone| deleted_base(state, clone).is_some())
+    };
+    if !is_on_deleted(&groups.cluster.state()) {
+        return;
     }
-
-    fn due(&self, old: &ClusterState, new: &ClusterState) -> Vec<GroupId> {
-        Vec::from_iter(new.groups_changed_since(old))
-    }
-
-    async fn reconcile(&self, id: GroupId, counted: &mut Counted) -> Requeue {
-        let groups = &*self.0;
-        if !is_on_pool(groups, id, Volume::can_be_flattened) {
-            return Requeue::Done;
-        }
-        let is_on_deleted = |state: &ClusterState| {
-            state.volume_of_group(id).is_some_and(|clone| deleted_base(state, clone).is_some())
-        };
-        if is_on_deleted(&groups.cluster.state())
-            && let Some((member, clone)) = candidate(groups, id)
-        {
-            Box::pin(free_base(groups, &member, &clone, counted)).await;
-        }
-        // Neither the deletion of the base nor its growth changes the clone's record.
-        Requeue::Within(ROUND)
-    }
-}
-
-async fn free_base(groups: &Groups, member: &VolumeGroup, clone: &Volume, counted: &mut Counted) {
+    let Some((member, clone)) = &candidate(groups, id) else { return };
     let kept = kept_for(groups, &groups.cluster.state(), clone);
     let Some(most) = worth_copying(kept, !clone.snapshots.is_empty()) else { return };
     let Some(bytes) = count(groups, member, most, counted).await else { return };

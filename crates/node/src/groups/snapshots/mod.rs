@@ -236,15 +236,13 @@ async fn tell(groups: &Groups, command: impl Into<Command>) -> Result<(), Redire
     groups.cluster.propose(&command.into()).await.map(drop).map_err(|_| Redirect::Unavailable)
 }
 
+fn open_in(volume: &Volume, phase: SnapshotPhase) -> impl Iterator<Item = SnapshotId> {
+    let open = volume.snapshots.open().filter(move |snapshot| snapshot.phase == phase);
+    open.map(|snapshot| snapshot.id)
+}
+
 fn open_snapshots(groups: &Groups, volume: &Volume) -> SetSnapshotsV1 {
-    let ids = |phase| -> Vec<SnapshotId> {
-        volume
-            .snapshots
-            .open()
-            .filter(|snapshot| snapshot.phase == phase)
-            .map(|snapshot| snapshot.id)
-            .collect()
-    };
+    let ids = |phase| Vec::from_iter(open_in(volume, phase));
     let (cut, mut delete) = (ids(SnapshotPhase::Cutting), ids(SnapshotPhase::Deleting));
     if groups.env.is_planted(PlantedBug::BaseDeleted) {
         let deleted =
@@ -299,12 +297,8 @@ fn report(
         data_bytes,
         at_ms: cut.at_ms,
     };
-    let cutting =
-        volume.snapshots.open().filter(|snapshot| snapshot.phase == SnapshotPhase::Cutting);
-    let mut cuts: Vec<CutReport> = cutting
-        .filter_map(|snapshot| Some((snapshot.id, applied.get(snapshot.id)?)))
-        .map(cut)
-        .collect();
+    let cutting = open_in(volume, SnapshotPhase::Cutting);
+    let mut cuts = Vec::from_iter(cutting.filter_map(|id| Some((id, applied.get(id)?))).map(cut));
     let absent = |snapshot: &Snapshot| applied.get(snapshot.id).is_none().then_some(snapshot.id);
     let absent = if volume.has_snapshots_in_doubt() {
         cuts.extend(applied.iter().filter(|(id, _)| volume.snapshots.get(*id).is_none()).map(cut));

@@ -4,7 +4,7 @@
 //! Reads and writes come from `crates/node/src/hosts/nbd/mod.rs` and
 //! `crates/node/src/hosts/nvme/io_queue.rs`. Each operation continues in
 //! `crates/node/src/hosts/client/part.rs`, or for a snapshot in
-//! `crates/node/src/hosts/client/snapshot.rs`.
+//! `crates/node/src/hosts/client/reads.rs`.
 
 use std::time::Duration;
 

@@ -6,9 +6,7 @@
 mod commands;
 pub(super) mod job;
 mod part;
-mod reader;
-mod requests;
-mod snapshot;
+mod reads;
 
 use std::rc::Rc;
 
@@ -18,8 +16,7 @@ use ballast_volume::operation::{Operation, OperationReply};
 use thiserror::Error;
 
 use self::part::PartClient;
-use self::reader::Reader;
-use self::snapshot::OpenSnapshot;
+use self::reads::{OpenSnapshot, Reader};
 use super::Hosts;
 use super::meters::VolumeMeter;
 use super::throttle::Throttle;
@@ -41,18 +38,18 @@ pub enum AttachError {
 
 pub struct VolumeClient {
     hosts: Rc<Hosts>,
-    attachment: AttachmentId,
     part: PartClient,
     /// The snapshot that the client reads in place of the volume.
     snapshot: Option<OpenSnapshot>,
     is_clone: bool,
     epoch: Option<Epoch>,
-    size: u64,
+    /// The volume's size in bytes when it was opened.
+    pub(super) size: u64,
     read_only: bool,
     meter: Rc<VolumeMeter>,
     reader: Reader,
     /// `None` for a snapshot.
-    throttle: Option<Rc<Throttle>>,
+    pub(super) throttle: Option<Rc<Throttle>>,
 }
 
 impl VolumeClient {
@@ -88,7 +85,7 @@ impl VolumeClient {
         let mut client = Self::new(hosts, volume, read_only, epoch);
         client.throttle = Some(Throttle::of(&client.hosts, (volume.part.group_id, epoch)));
         if !read_only {
-            client.hosts.groups.attachments().hold(client.attachment);
+            client.hosts.groups.attachments.hold(client.part.attachment);
         }
         client
     }
@@ -96,7 +93,6 @@ impl VolumeClient {
     fn new(hosts: Rc<Hosts>, volume: &Volume, read_only: bool, epoch: Option<Epoch>) -> Self {
         let attachment = AttachmentId(hosts.env.random_u64() | 1);
         Self {
-            attachment,
             part: PartClient::new(hosts.clone(), volume, attachment, epoch),
             snapshot: None,
             is_clone: volume.ancestry.is_some(),
@@ -110,11 +106,6 @@ impl VolumeClient {
         }
     }
 
-    /// The volume's size in bytes when it was opened.
-    pub fn size(&self) -> u64 {
-        self.size
-    }
-
     /// The size in bytes that the volume has by now, as far as this node knows. A snapshot keeps
     /// its size.
     pub fn size_now(&self) -> u64 {
@@ -125,10 +116,6 @@ impl VolumeClient {
         let known =
             state.volume_of_group(self.part.group_id).map_or(self.size, |volume| volume.size_bytes);
         known.max(self.size_told())
-    }
-
-    pub(super) fn throttle(&self) -> Option<&Rc<Throttle>> {
-        self.throttle.as_ref()
     }
 
     /// Whether its volume is in the trash, or a standby. The volume's group goes on then, and would
@@ -187,7 +174,7 @@ impl VolumeClient {
     /// Stops vouching for the attachment, whose host is gone. Another attachment may then take over
     /// and fence the writes still in flight.
     pub fn release_attachment(&self) {
-        self.hosts.groups.attachments().release(self.attachment);
+        self.hosts.groups.attachments.release(self.part.attachment);
     }
 
     /// Ends the attachment if a leader is reachable. Otherwise the next attachment replaces it.
@@ -204,7 +191,7 @@ impl VolumeClient {
         operation: Operation,
     ) -> impl Future<Output = Result<OperationReply, IoError>> {
         let is_released =
-            || !self.read_only && !self.hosts.groups.attachments().holds(self.attachment);
+            || !self.read_only && !self.hosts.groups.attachments.holds(self.part.attachment);
         self.part.run_at_leader(operation, is_released)
     }
 }

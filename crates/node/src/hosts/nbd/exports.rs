@@ -1,27 +1,31 @@
-//! Volumes as NBD exports: lists them, and attaches a client to the volume or snapshot that it
-//! opens.
+//! Volumes as NBD exports: decides which a caller may see and open, and attaches a client to the
+//! volume or snapshot that it opens.
 //!
 //! Never touches a socket: `crates/node/src/hosts/nbd/mod.rs` owns the connection.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::ShardId;
+use ballast_block::{Epoch, GroupId, ShardId};
+use ballast_cluster::security::Traffic;
 use ballast_cluster::{ClusterState, ReplicaState, Snapshot, SnapshotPhase, Volume, VolumePhase};
 use ballast_env::clock::timeout;
+use ballast_env::planted::PlantedBug;
 use ballast_nbd::{
-    Access, ExportInfo, ExportName, ListExportsError, OpenExport, OpenExportError, Purpose,
+    Access, Denied, ExportInfo, ExportName, ListExportsError, OpenExport, OpenExportError, Purpose,
 };
 use ballast_secure::AUDIT;
 
+use super::sessions;
 use super::sessions::SessionMember;
-use super::{access, sessions};
 use crate::config::{LeasePolicy, NodeConfig};
 use crate::groups::COPY_LAG_MAX;
 use crate::hosts::Hosts;
 use crate::hosts::client::{AttachError, VolumeClient};
 use crate::limits::NBD_HANDSHAKE_SECONDS_MAX;
-use crate::security::Caller;
+use crate::security::{Caller, Denial};
 use crate::shards::HandOverError;
 
 /// How long opening an NBD export waits for the volume's leader before it fails with a message, in
@@ -64,7 +68,9 @@ impl Attached {
 
 impl Exports<'_> {
     pub(crate) fn list(&self) -> Result<Vec<String>, ListExportsError> {
-        access::check_caller(self.hosts, self.caller, self.from)?;
+        let Hosts { env, config, .. } = &**self.hosts;
+        let checked = config.security.check(Traffic::Hosts, self.caller, env.wall_ms());
+        checked.map_err(|denial| self.deny(denial))?;
         self.volume_names()
     }
 
@@ -114,13 +120,62 @@ impl Exports<'_> {
         state.volume_by_name(&name).cloned().ok_or(OpenExportError::Unknown)
     }
 
+    /// Whether the caller may use this export. A host has those of its own leases. Waits briefly
+    /// for a lease that was just granted.
+    ///
+    /// A lease's epoch never passes to another host, so an old copy of the cluster's state admits
+    /// no wrong one. Whether the lease is still in force is for the volume's log to say.
+    async fn check_export(&self, name: &ExportName) -> Result<(), OpenExportError> {
+        let Self { hosts, caller, .. } = *self;
+        let check = |state: &ClusterState| {
+            let volume = name.volume.as_ref().filter(|_| name.snapshot.is_none());
+            let lease =
+                volume.and_then(|volume| state.volume_by_name(volume)?.lease_of_epoch(name.lease?));
+            hosts.config.security.check_export(caller, lease, hosts.env.wall_ms())
+        };
+        let mut checked = check(&hosts.cluster.state());
+        if let Some(epoch) = name.lease
+            && matches!(checked, Err(Denial::Expired(..) | Denial::Early(..)))
+        {
+            // A mapped device must try again while this node has not heard of its lease.
+            let has_heard = |state: &ClusterState| state.revision() >= epoch.get();
+            if !hosts.cluster.until(&hosts.env, COPY_LAG_MAX, has_heard).await {
+                return Err(not_heard(epoch));
+            }
+            checked = check(&hosts.cluster.state());
+        }
+        checked.map_err(|denial| self.deny(denial))?;
+        let Some(host) = caller.host() else { return Ok(()) };
+        if let Some(epoch) = name.lease {
+            let is_known = |state: &ClusterState| {
+                matches!(
+                    holder(state, name, epoch),
+                    Ok(_) | Err(OpenExportError::LeaseNotInForce(_))
+                )
+            };
+            hosts.cluster.until(&hosts.env, COPY_LAG_MAX, is_known).await;
+            if holder(&hosts.cluster.state(), name, epoch)? == host
+                || hosts.env.is_planted(PlantedBug::AnyHostsLease)
+            {
+                return Ok(());
+            }
+        }
+        Err(self.deny(Denial::NotLeased(host.to_owned())).into())
+    }
+
+    /// Logs and counts a refusal.
+    fn deny(&self, denial: Denial) -> Denied {
+        self.hosts.config.security.note_refusal(Traffic::Hosts, self.from, self.caller, &denial);
+        Denied { why: denial.to_string(), needs_tls: matches!(denial, Denial::TlsNeeded(_)) }
+    }
+
     /// Opens an export, or refuses it when the volume has had no leader for too long.
     pub(crate) async fn open_in_time(
         &self,
         open: &OpenExport,
         handed_over: bool,
     ) -> Result<Opened, OpenExportError> {
-        access::check_export(self.hosts, self.caller, self.from, &open.name).await?;
+        self.check_export(&open.name).await?;
         if let Some(wanted) = &open.name.snapshot {
             return self.open_snapshot(open, wanted).await;
         }
@@ -167,7 +222,7 @@ impl Exports<'_> {
     /// Refuses a volume of another shard: the connection could not be handed over.
     fn check_shard(&self, volume: &Volume) -> Result<(), OpenExportError> {
         let Some(shard) = self.hosts.awaited_shard(volume) else { return Ok(()) };
-        let error = self.hosts.channels.reserve(shard).err();
+        let error = self.hosts.links.channels.reserve(shard).err();
         let error = error.unwrap_or(HandOverError::ShardBusy(shard));
         Err(OpenExportError::NotServedHere { why: error.to_string() })
     }
@@ -231,11 +286,11 @@ impl Exports<'_> {
         })?;
         let (from, caller) = (self.from, self.caller.to_string());
         tracing::info!(target: AUDIT, from, volume = volume.name, read_only, caller, "NBD client attached");
-        let info = export_info(&volume, client.size(), open);
+        let info = export_info(&volume, client.size, open);
         let state = self.hosts.cluster.state();
         let known = |group_id| state.volume_of_group(group_id).map(|volume| volume.size_bytes);
         self.hosts.nbd_sizes.tell(volume.part.group_id, info.size, known);
-        client.throttle().inspect(|throttle| throttle.note_size_told(info.size));
+        client.throttle.as_ref().inspect(|throttle| throttle.note_size_told(info.size));
         let attached = match member {
             Some(member) => Attached::Shared(client, member),
             None => Attached::Alone(client),
@@ -316,4 +371,78 @@ fn admit_snapshot<'a>(
         return Err(OpenExportError::SnapshotNotLeased(wanted.to_owned()));
     }
     Ok((volume, snapshot))
+}
+
+/// The host of an export's lease.
+fn holder<'a>(
+    state: &'a ClusterState,
+    name: &ExportName,
+    epoch: Epoch,
+) -> Result<&'a str, OpenExportError> {
+    if let Some(wanted) = &name.snapshot {
+        let lease =
+            state.find_snapshot(wanted).and_then(|(_, snapshot)| snapshot.lease_of_epoch(epoch));
+        return Ok(&lease.ok_or_else(|| OpenExportError::SnapshotNotLeased(wanted.clone()))?.host);
+    }
+    let volume = name.volume.as_ref().and_then(|name| state.volume_by_name(name));
+    let volume = volume.ok_or(OpenExportError::Unknown)?;
+    match volume.lease_of_epoch(epoch) {
+        Some(lease) => Ok(&lease.host),
+        None if Some(epoch) <= volume.last_epoch => Err(OpenExportError::LeaseNotInForce(epoch)),
+        None => Err(not_heard(epoch)),
+    }
+}
+
+fn not_heard(epoch: Epoch) -> OpenExportError {
+    OpenExportError::NotServedHere { why: format!("this node has not heard of lease {epoch}") }
+}
+
+/// The sizes reported to clients that are ahead of this node's cluster state. Almost always empty.
+///
+/// A volume's group may commit a new size before this node's cluster state shows it. A client that
+/// receives the new size assumes it on all its connections to this node, so their sessions must
+/// accept it too. The volume's group alone decides whether a write is inside the volume.
+#[derive(Default)]
+pub(crate) struct SizesTold(RefCell<BTreeMap<GroupId, u64>>);
+
+impl SizesTold {
+    /// Records that a client was sent `size`, in bytes. `known` returns a volume's size in the
+    /// cluster state. Drops the entries that the state has caught up with, and those of deleted
+    /// volumes.
+    fn tell(&self, group_id: GroupId, size: u64, known: impl Fn(GroupId) -> Option<u64>) {
+        let mut told = self.0.borrow_mut();
+        let is_news = |group_id, size| known(group_id).is_some_and(|known| known < size);
+        told.retain(|&group_id, size| is_news(group_id, *size));
+        if is_news(group_id, size) {
+            let largest = told.entry(group_id).or_insert(size);
+            *largest = size.max(*largest);
+        }
+    }
+
+    /// The largest size recorded for a volume; 0 if none.
+    pub(crate) fn of(&self, group_id: GroupId) -> u64 {
+        self.0.borrow().get(&group_id).copied().unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reported_size_is_kept_until_the_cluster_state_catches_up() {
+        let (grown, other) = (GroupId(1), GroupId(2));
+        let told = SizesTold::default();
+        let known = |group_id| (group_id == grown).then_some(10);
+        told.tell(grown, 10, known);
+        assert_eq!(told.of(grown), 0, "that is known");
+        told.tell(grown, 30, known);
+        told.tell(grown, 20, known);
+        assert_eq!((told.of(grown), told.of(other)), (30, 0));
+        told.tell(other, 50, known);
+        assert_eq!((told.of(grown), told.of(other)), (30, 0), "there is no such volume");
+        told.tell(grown, 20, |_| Some(30));
+        assert_eq!(told.of(grown), 0, "caught up");
+        assert!(told.0.borrow().is_empty());
+    }
 }

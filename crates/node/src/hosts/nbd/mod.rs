@@ -9,10 +9,8 @@
 //! what a client has in flight. A write's payload goes from the socket straight into an aligned,
 //! pooled buffer.
 
-mod access;
-mod exports;
+pub(super) mod exports;
 pub(super) mod sessions;
-pub(super) mod sizes;
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -23,66 +21,72 @@ use std::time::Duration;
 
 use ballast_block::{IoError, IoReply, ShardId};
 use ballast_cluster::security::Traffic;
-use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
 use ballast_env::{AnyListener, AnyStream};
-use ballast_nbd::{
-    Access, CommandId, Event, OpenExport, Purpose, Session, SuspendedHandshake, Want,
-};
+use ballast_nbd::{Access, CommandId, Event, OpenExport, Purpose, Session, Want};
 use ballast_secure::Secured;
 use futures_util::future::{FutureExt, LocalBoxFuture, join};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use self::exports::{Attached, Exports, Opened};
-use super::Hosts;
-use super::socket::{ACCEPT_PAUSE, CLOSING_MAX, Quantum, close, flush};
+use super::socket::{Quantum, accept, close, flush};
 use super::throttle::Pause;
+use super::{Counted, Hosts};
 use crate::limits::NBD_HANDSHAKE_SECONDS_MAX;
 use crate::security::{Caller, Pass};
 use crate::shards::Protocol;
 
 impl Hosts {
-    /// Resumes a connection that another shard of this node accepted.
-    pub(crate) fn resume_nbd(
+    pub(crate) fn serve_nbd(
         self: &Rc<Self>,
-        stream: Secured<AnyStream>,
-        handshake: SuspendedHandshake,
-        open: OpenExport,
-        from: String,
-    ) {
-        let limit = self.config.nbd_connections;
-        if self.nbd_connections.get() >= limit {
-            tracing::warn!(from, limit, "too many NBD clients");
-            return;
-        }
-        let connection = Connection::new(self.clone(), stream, from, Session::resume(handshake));
-        self.env.spawn(connection.run(Some(open)));
-    }
-}
-
-pub(crate) async fn accept(hosts: Rc<Hosts>, listener: AnyListener) {
-    let limit = hosts.config.nbd_connections;
-    loop {
-        let accepted = listener.accept().await;
-        match accepted {
-            Ok((_, from)) if hosts.nbd_connections.get() >= limit => {
-                tracing::warn!(from, limit, "too many NBD clients");
-            }
-            Ok((stream, from)) => {
+        listener: AnyListener,
+    ) -> impl Future<Output = ()> + use<> {
+        self.nbd_addresses.borrow_mut().push(listener.address());
+        let hosts = self.clone();
+        async move {
+            loop {
+                let (stream, from) = accept(&hosts.env, &listener, "an NBD client").await;
                 let mut session = Session::new();
                 if hosts.config.security.certificates().is_some() {
                     session.offer_tls();
                 }
-                let connection =
-                    Connection::new(hosts.clone(), Secured::new(stream), from, session);
-                hosts.env.spawn(connection.run(None));
-            }
-            Err(error) => {
-                tracing::warn!(%error, "can't accept an NBD client");
-                hosts.env.sleep(ACCEPT_PAUSE).await;
+                hosts.start_nbd(Secured::new(stream), session, None, from);
             }
         }
+    }
+
+    /// Starts the task of a connection. `asked` is the pending request of one that another shard
+    /// has handed over.
+    pub(crate) fn start_nbd(
+        self: &Rc<Self>,
+        stream: Secured<AnyStream>,
+        mut session: Session,
+        asked: Option<OpenExport>,
+        from: String,
+    ) {
+        let limit = self.config.nbd_connections;
+        if self.nbd_connections.get() >= limit {
+            return tracing::warn!(from, limit, "too many NBD clients");
+        }
+        session.share(self.request_memory.clone());
+        let connection = Connection {
+            _counted: Counted::new(self, |hosts| &hosts.nbd_connections),
+            hosts: self.clone(),
+            stream,
+            from,
+            pass: None,
+            session,
+            quantum: Quantum::default(),
+            pause: Pause::default(),
+            attached: Attached::No,
+            others_ended: std::future::pending().boxed_local(),
+            running: FuturesUnordered::new(),
+            handshake_done: Rc::default(),
+            client_resends: false,
+            revision_seen: 0,
+        };
+        self.env.spawn(connection.run(asked));
     }
 }
 
@@ -110,23 +114,6 @@ struct Connection {
     _counted: Counted,
 }
 
-/// Counts a connection against the connection limit until dropped.
-struct Counted(Rc<Hosts>);
-
-impl Counted {
-    fn new(hosts: Rc<Hosts>) -> Self {
-        hosts.nbd_connections.set(hosts.nbd_connections.get() + 1);
-        Self(hosts)
-    }
-}
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.0.nbd_connections.set(self.0.nbd_connections.get() - 1);
-        self.0.closed.notify_waiters();
-    }
-}
-
 enum Served {
     /// The client has disconnected, or its session is over.
     Ended,
@@ -146,32 +133,6 @@ enum Ending {
 }
 
 impl Connection {
-    fn new(
-        hosts: Rc<Hosts>,
-        stream: Secured<AnyStream>,
-        from: String,
-        mut session: Session,
-    ) -> Self {
-        session.share(hosts.request_memory.clone());
-        Self {
-            _counted: Counted::new(hosts.clone()),
-            hosts,
-            stream,
-            from,
-            pass: None,
-            session,
-            quantum: Quantum::default(),
-            pause: Pause::default(),
-            attached: Attached::No,
-            others_ended: std::future::pending().boxed_local(),
-            running: FuturesUnordered::new(),
-            handshake_done: Rc::default(),
-            client_resends: false,
-            revision_seen: 0,
-        }
-    }
-
-    /// Serves the client. `asked` is the pending request of a connection that was handed over.
     async fn run(mut self, asked: Option<OpenExport>) {
         let mut stopping = self.hosts.stopping.subscribe();
         let limit = self.hosts.env.sleep(Duration::from_secs(NBD_HANDSHAKE_SECONDS_MAX));
@@ -222,8 +183,7 @@ impl Connection {
         let in_flight = hosts.let_finish(&mut running);
         let closed = async {
             if ending != Ending::Lost {
-                // Ignore errors: a client that has gone needs no replies.
-                let _ = timeout(&hosts.env, CLOSING_MAX, close(stream, session.replies())).await;
+                close(&hosts.env, stream, session.replies()).await;
             }
         };
         join(in_flight, closed).await;
@@ -304,7 +264,7 @@ impl Connection {
     fn hand_over(self, shard: ShardId, open: OpenExport) {
         let Self { hosts, stream, from, session, .. } = self;
         let protocol = || Protocol::Nbd(Box::new(session.suspend()), open);
-        if let Err(error) = hosts.channels.hand_over(shard, stream, &from, protocol) {
+        if let Err(error) = hosts.links.channels.hand_over(shard, stream, &from, protocol) {
             tracing::warn!(from, %error, "can't hand an NBD client to its volume's shard");
         }
     }
@@ -363,7 +323,7 @@ impl Connection {
                 }
                 let client =
                     self.attached.client().cloned().expect("commands follow an attachment");
-                self.pause.charge(client.throttle(), &command);
+                self.pause.charge(client.throttle.as_ref(), &command);
                 let client_resends = self.client_resends;
                 self.running.push(Box::pin(async move {
                     let result = match client_resends {
@@ -404,7 +364,8 @@ impl Connection {
             let volume = state.volume_by_name(&info.name).filter(|_| open.name.snapshot.is_none());
             let (security, lease) =
                 (&self.hosts.config.security, volume.map(|volume| volume.id).zip(open.name.lease));
-            self.pass = attached.client().map(|_| security.pass_for_export(caller, lease));
+            self.pass =
+                attached.client().map(|_| security.pass_under_lease(Traffic::Hosts, caller, lease));
             if let Some(pass) = &self.pass
                 && open.name.lease.is_none()
                 && !info.read_only

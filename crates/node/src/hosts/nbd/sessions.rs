@@ -10,7 +10,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
 use std::rc::Rc;
 
 use ballast_block::{Epoch, GroupId};
@@ -26,6 +25,7 @@ pub(crate) type SessionKey = (GroupId, Option<Epoch>, u64);
 /// The sessions that can be joined.
 pub(crate) type Sessions = RefCell<BTreeMap<SessionKey, Rc<SharedSession>>>;
 
+#[derive(Default)]
 pub(crate) struct SharedSession {
     key: SessionKey,
     client: OnceCell<Rc<VolumeClient>>,
@@ -60,14 +60,7 @@ pub(crate) fn join(
             if let Some(known) = known {
                 known.end(hosts);
             }
-            let made = Rc::new(SharedSession {
-                key,
-                client: OnceCell::new(),
-                joined: RefCell::default(),
-                present: Cell::new(0),
-                orders: Cell::default(),
-                ended: watch::Sender::new(false),
-            });
+            let made = Rc::new(SharedSession { key, ..SharedSession::default() });
             hosts.nbd_sessions.borrow_mut().insert(key, made.clone());
             made
         }
@@ -96,14 +89,11 @@ impl SessionMember {
     ///
     /// # Errors
     /// Those of `open`. The next waiting connection then tries again.
-    pub(crate) async fn attached<F>(
+    pub(crate) async fn attached(
         &self,
-        open: impl FnOnce() -> F,
-    ) -> Result<Option<Rc<VolumeClient>>, AttachError>
-    where
-        F: Future<Output = Result<VolumeClient, AttachError>>,
-    {
-        let client = self.session.client.get_or_try_init(|| async { open().await.map(Rc::new) });
+        open: impl AsyncFnOnce() -> Result<VolumeClient, AttachError>,
+    ) -> Result<Option<Rc<VolumeClient>>, AttachError> {
+        let client = self.session.client.get_or_try_init(async || open().await.map(Rc::new));
         let client = client.await?;
         if self.has_ended() {
             client.release_attachment();

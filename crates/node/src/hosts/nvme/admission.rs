@@ -1,4 +1,4 @@
-//! Decides a host's Connect: which volume it names, whether the host may, and its association.
+//! Decides a host's Connect: which volume it names, who the host is, and its association.
 //!
 //! Linux removes a path for good when a refusal is final. So a name with a lease is refused for
 //! good only if no later state of the cluster can change that.
@@ -7,15 +7,22 @@ use std::rc::Rc;
 
 use ballast_block::{GroupId, NodeId};
 use ballast_cluster::limits::NODE_ID_PERIOD;
+use ballast_cluster::security::Traffic;
 use ballast_cluster::{ClusterState, Lease, ReplicaState, Volume, VolumePhase};
+use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
+use ballast_nvme_tcp::authentication::{AuthenticationError, Challenge, Claim, Progress, Verdict};
 use ballast_nvme_tcp::names::{Subsystem, host_nqn};
-use ballast_nvme_tcp::{Connect, ConnectError, Controller, Identity};
+use ballast_nvme_tcp::{Connect, ConnectError, Controller, Event, Identity};
+use ballast_secure::{LeaseSecrets, Role};
 
 use super::association::{Association, Ending, Target};
+use super::connection::Connection;
 use crate::config::LeasePolicy;
 use crate::groups::COPY_LAG_MAX;
 use crate::hosts::Hosts;
+use crate::limits::NVME_HANDSHAKE_MAX;
+use crate::security::{Caller, Denial};
 
 /// NVMe controllers of one node in one subsystem: the 16-bit ids are divided among 1,000 nodes.
 const NVME_CONTROLLERS_MAX: u16 = 64;
@@ -95,7 +102,7 @@ fn target(hosts: &Hosts, subsystem: Subsystem, host: &str) -> Result<Target, Con
 
 /// For a Connect that is answered before its host is authenticated: the lease's holder, and the
 /// controller's id. Changes no association.
-pub(super) fn foresee(
+fn foresee(
     hosts: &Hosts,
     subsystem: Subsystem,
     connect: &Connect,
@@ -111,16 +118,15 @@ pub(super) fn foresee(
 
 /// Linux connects again only when it has given up the association that it had.
 fn supersede(hosts: &Hosts, target: &Target, host: &str) {
-    let siblings = hosts.nvme.of_volume(target.group_id);
-    for older in siblings
-        .iter()
-        .filter(|other| other.target.subsystem == target.subsystem && other.host == host)
-    {
-        older.end(hosts, Ending::Superseded);
+    for other in hosts.nvme.of_volume(target.group_id) {
+        if other.is_of(target, host) {
+            other.end(hosts, Ending::Superseded);
+        }
     }
 }
 
-/// The association of a queue. `told` is the controller's id if Connect is answered already.
+/// The association of a queue, which is new for an admin queue. `told` is the controller's id if
+/// Connect is answered already.
 pub(super) fn admit(
     hosts: &Hosts,
     subsystem: Subsystem,
@@ -128,21 +134,10 @@ pub(super) fn admit(
     from: &str,
     told: Option<u16>,
 ) -> Result<Rc<Association>, ConnectError> {
-    match connect.controller {
-        None => associate(hosts, subsystem, connect, from, told),
-        Some(controller) => join(hosts, subsystem, &connect.host, controller),
-    }
-}
-
-/// Makes the association of an admin queue.
-fn associate(
-    hosts: &Hosts,
-    subsystem: Subsystem,
-    connect: &Connect,
-    from: &str,
-    told: Option<u16>,
-) -> Result<Rc<Association>, ConnectError> {
     let target = target(hosts, subsystem, &connect.host)?;
+    if let Some(controller) = connect.controller {
+        return join(hosts, &target, &connect.host, controller);
+    }
     supersede(hosts, &target, &connect.host);
     // An association counts for two, so that no open path is left without its I/O queue.
     if 2 * hosts.nvme.living.borrow().len() >= hosts.config.nvme_connections {
@@ -167,11 +162,8 @@ fn associate(
 fn free_id(hosts: &Hosts, group_id: GroupId) -> Result<u16, ConnectError> {
     let first =
         (hosts.config.node.0.wrapping_sub(1) % NODE_ID_PERIOD) as u16 * NVME_CONTROLLERS_MAX + 1;
-    let last = hosts
-        .nvme
-        .last_slot
-        .get()
-        .unwrap_or_else(|| hosts.env.random_u64() as u16 % NVME_CONTROLLERS_MAX);
+    let random = || hosts.env.random_u64() as u16 % NVME_CONTROLLERS_MAX;
+    let last = hosts.nvme.last_slot.get().unwrap_or_else(random);
     let living = hosts.nvme.living.borrow();
     let mut slots = (1..=NVME_CONTROLLERS_MAX).map(|step| (last + step) % NVME_CONTROLLERS_MAX);
     let slot = slots.find(|slot| !living.contains_key(&(group_id, first + slot)));
@@ -183,19 +175,89 @@ fn free_id(hosts: &Hosts, group_id: GroupId) -> Result<u16, ConnectError> {
 /// Gives an association its I/O queue.
 fn join(
     hosts: &Hosts,
-    subsystem: Subsystem,
+    target: &Target,
     host: &str,
-    controller: u16,
+    id: u16,
 ) -> Result<Rc<Association>, ConnectError> {
-    let group_id = target(hosts, subsystem, host)?.group_id;
     let fits = |association: &Rc<Association>| {
-        (association.target.subsystem, association.host.as_str()) == (subsystem, host)
+        association.is_of(target, host)
             && association.controller.borrow().was_enabled()
             && !association.activity.has_io_queue()
     };
-    let association = hosts.nvme.living.borrow().get(&(group_id, controller)).cloned();
+    let association = hosts.nvme.living.borrow().get(&(target.group_id, id)).cloned();
     let association = association.filter(fits).ok_or(ConnectError::NoSuchController)?;
     association.activity.note_io_queue();
     association.notify();
     Ok(association)
+}
+
+/// Has a host without TLS prove that it has its lease's secret (DH-HMAC-CHAP). Connect is answered
+/// first, but its queue gets no association before the proof. So a stranger ends no path.
+///
+/// Returns who the host is, and the controller's id that it was told; `None` if it has failed.
+///
+/// # Errors
+/// Connect is not answered yet then.
+pub(super) async fn prove(
+    connection: &mut Connection,
+    subsystem: Subsystem,
+    connect: &Connect,
+) -> Result<Option<(Caller, u16)>, ConnectError> {
+    let hosts = connection.hosts.clone();
+    let (env, security) = (&hosts.env, &hosts.config.security);
+    let foreseen = foresee(&hosts, subsystem, connect);
+    let (holder, id) = foreseen.inspect_err(|error| note_refusal(connection, error))?;
+    let identity =
+        ballast_secure::Identity::new(Role::Host, &holder).map_err(|_| ConnectError::OtherHost)?;
+    let caller = Caller::Authenticated(identity);
+    let secrets = LeaseSecrets::all(&hosts.config.keys, &connect.subsystem);
+    let has_key = if secrets.is_empty() { Err(Denial::NoNvmeKey) } else { Ok(()) };
+    if let Err(denial) = has_key.and(security.check(Traffic::Hosts, &caller, env.wall_ms())) {
+        note_refusal(connection, &denial);
+        return Err(ConnectError::NotNow("the host is not let in"));
+    }
+    let value = [env.random_16(), env.random_16()].concat().try_into().expect("they are 32 bytes");
+    let challenge = Challenge { value, sequence: (env.random_u64() as u32).max(1) };
+    connection.session.challenge(id, connect.clone(), challenge);
+    let ended = timeout(env, NVME_HANDSHAKE_MAX, exchange(connection, &secrets)).await;
+    let Err(error) = ended.unwrap_or(Err(AuthenticationError::NotTried)) else {
+        return Ok(Some((caller, id)));
+    };
+    note_refusal(connection, &error);
+    // Linux repeats the command, and waits a minute if the connection is closed meanwhile.
+    timeout(env, NVME_HANDSHAKE_MAX, connection.next_event()).await;
+    Ok(None)
+}
+
+fn note_refusal(connection: &Connection, why: &dyn std::fmt::Display) {
+    let security = &connection.hosts.config.security;
+    security.note_refusal(Traffic::Hosts, &connection.from, &Caller::Plain(None), why);
+}
+
+async fn exchange(
+    connection: &mut Connection,
+    secrets: &[LeaseSecrets],
+) -> Result<(), AuthenticationError> {
+    while let Some(Event::Authentication(progress)) = connection.next_event().await {
+        match progress {
+            Progress::Done => return Ok(()),
+            Progress::Failed(error) => return Err(error),
+            Progress::Claimed(claim) => {
+                let verdict = judge(&claim, secrets);
+                connection.session.judged(verdict);
+                if verdict == Verdict::Wrong {
+                    return Err(AuthenticationError::WrongSecret);
+                }
+            }
+        }
+    }
+    Err(AuthenticationError::NotTried)
+}
+
+/// Any version of the key counts, so it can be replaced while hosts have the old secrets.
+fn judge(Claim { signed, response, to_sign }: &Claim, secrets: &[LeaseSecrets]) -> Verdict {
+    match secrets.iter().find(|pair| pair.host.has_signed(signed, response)) {
+        Some(pair) => Verdict::Right(to_sign.as_ref().map(|bytes| pair.controller.sign(bytes))),
+        None => Verdict::Wrong,
+    }
 }

@@ -6,6 +6,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use ballast_block::GroupId;
 use ballast_env::clock::Instant;
@@ -13,11 +14,15 @@ use ballast_nvme_tcp::names::Subsystem;
 use ballast_nvme_tcp::{AnaState, Controller};
 use tokio::sync::Notify;
 
-use super::activity::Activity;
-use super::size::Size;
 use crate::counter;
 use crate::hosts::Hosts;
 use crate::hosts::client::VolumeClient;
+
+/// When a new size is announced, in seconds after it is known, whatever the host was told. Linux
+/// switches a path off whose size differs from the last one that any path gave, until it scans that
+/// path again. So a late answer elsewhere can switch this one off, and so can a scan elsewhere
+/// after nvme-cli rather than the kernel has asked here.
+const ANNOUNCEMENTS: [u64; 4] = [0, 2, 10, 40];
 
 #[derive(Clone, Debug)]
 pub(super) struct Target {
@@ -70,7 +75,7 @@ pub(super) struct Association {
     pub(super) id: u16,
     pub(super) target: Target,
     /// The host's NQN.
-    pub(super) host: String,
+    host: String,
     /// Its address, for the log.
     pub(super) from: String,
     pub(super) controller: RefCell<Controller>,
@@ -105,6 +110,11 @@ impl Association {
             should_poll: Cell::new(false),
             changed: Notify::new(),
         }
+    }
+
+    /// Whether it is that host's, for the same subsystem.
+    pub(super) fn is_of(&self, target: &Target, host: &str) -> bool {
+        self.target.subsystem == target.subsystem && self.host == host
     }
 
     /// Wakes whoever waits in [`Self::until`].
@@ -231,5 +241,146 @@ impl Association {
         hosts.nvme.living.borrow_mut().remove(&(self.target.group_id, self.id));
         self.controller.borrow_mut().end();
         self.notify();
+    }
+}
+
+#[derive(Clone, Copy)]
+enum IoQueue {
+    /// The host has not connected it since the association began.
+    Awaited {
+        since: Instant,
+    },
+    Idle,
+    /// Commands are in flight, and none has completed since then.
+    Waiting {
+        since: Instant,
+    },
+}
+
+/// What the host of an association has done, and when. Both queues note here what they see.
+pub(super) struct Activity {
+    heard: Cell<Instant>,
+    io_queue: Cell<IoQueue>,
+}
+
+impl Activity {
+    fn new(now: Instant) -> Self {
+        Self { heard: Cell::new(now), io_queue: Cell::new(IoQueue::Awaited { since: now }) }
+    }
+
+    pub(super) fn note_admin_command(&self, now: Instant) {
+        self.heard.set(now);
+    }
+
+    pub(super) fn note_io_queue(&self) {
+        self.io_queue.set(IoQueue::Idle);
+    }
+
+    /// Notes that I/O commands are in flight. Reading the clock costs time, so `now` is called only
+    /// when a wait begins.
+    pub(super) fn note_in_flight(&self, now: impl FnOnce() -> Instant) {
+        if let IoQueue::Idle = self.io_queue.get() {
+            let since = now();
+            self.io_queue.set(IoQueue::Waiting { since });
+            self.heard.set(since);
+        }
+    }
+
+    pub(super) fn note_completion(&self) {
+        self.io_queue.set(IoQueue::Idle);
+    }
+
+    pub(super) fn has_io_queue(&self) -> bool {
+        !matches!(self.io_queue.get(), IoQueue::Awaited { .. })
+    }
+
+    pub(super) fn is_silent_for(&self, limit: Duration, now: Instant) -> bool {
+        now.since(self.heard.get()) > limit
+    }
+
+    pub(super) fn lacks_io_queue_for(&self, limit: Duration, now: Instant) -> bool {
+        matches!(self.io_queue.get(), IoQueue::Awaited { since } if now.since(since) > limit)
+    }
+
+    pub(super) fn is_stuck_for(&self, limit: Duration, now: Instant) -> bool {
+        matches!(self.io_queue.get(), IoQueue::Waiting { since } if now.since(since) > limit)
+    }
+}
+
+/// The volume's size in bytes as an association knows it, and when its host must be told of a new
+/// one.
+pub(super) struct Size {
+    /// The size in the cluster's state.
+    known: Cell<u64>,
+    /// When that size last grew, and how often that has been announced.
+    growth: Cell<Option<(Instant, usize)>>,
+    /// The size that the host was told last; 0 if it asked in vain.
+    told: Cell<Option<u64>>,
+}
+
+impl Size {
+    fn new(known: u64) -> Self {
+        Self { known: Cell::new(known), growth: Cell::new(None), told: Cell::new(None) }
+    }
+
+    pub(super) fn note_known(&self, size: u64, now: Instant) {
+        if self.known.replace(size) < size {
+            self.growth.set(Some((now, 0)));
+        }
+    }
+
+    /// Notes the answer to the host's question; `None` if no leader could give one.
+    pub(super) fn note_told(&self, size: Option<u64>) {
+        self.told.set(Some(size.unwrap_or(0)));
+    }
+
+    /// Whether an announcement is due. If so, it counts as made.
+    pub(super) fn take_announcement(&self, now: Instant) -> bool {
+        let Some((grown, made)) = self.growth.get() else { return false };
+        let is_due = ANNOUNCEMENTS
+            .get(made)
+            .is_some_and(|&due| now.since(grown) >= Duration::from_secs(due));
+        if is_due {
+            self.growth.set(Some((grown, made + 1)));
+        }
+        is_due
+    }
+
+    /// Whether the host was told less than the volume has.
+    pub(super) fn is_host_behind(&self) -> bool {
+        self.told.get().is_some_and(|told| told < self.known.get())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn a_queue_is_stuck_from_its_first_command_until_any_completion() {
+        let at = |seconds| Instant(0).after(SECOND * seconds);
+        let activity = Activity::new(at(0));
+        assert!(activity.lacks_io_queue_for(SECOND, at(2)));
+        activity.note_io_queue();
+        assert!(!activity.lacks_io_queue_for(SECOND, at(2)));
+        activity.note_in_flight(|| at(3));
+        activity.note_in_flight(|| at(5));
+        assert!(activity.is_stuck_for(SECOND, at(5)) && !activity.is_silent_for(SECOND, at(4)));
+        activity.note_completion();
+        assert!(!activity.is_stuck_for(SECOND, at(9)));
+    }
+
+    #[test]
+    fn growth_is_announced_on_schedule_even_if_the_host_has_the_size() {
+        let size = Size::new(1);
+        size.note_told(Some(1));
+        size.note_known(2, Instant(0));
+        assert!(size.is_host_behind());
+        size.note_told(Some(2));
+        assert!(!size.is_host_behind());
+        let is_due = |&at: &u64| size.take_announcement(Instant(0).after(Duration::from_secs(at)));
+        assert_eq!((0..100).filter(is_due).collect::<Vec<_>>(), ANNOUNCEMENTS);
     }
 }

@@ -3,11 +3,10 @@
 //! Shard 0 accepts, and hands the connection to the volume's shard before Connect is answered. So
 //! both queues of an association are on one thread. Step 1 of a write.
 
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::io;
 use std::rc::Rc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use ballast_block::ShardId;
 use ballast_cluster::security::Traffic;
@@ -15,16 +14,16 @@ use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
 use ballast_env::{AnyListener, AnyStream};
 use ballast_nvme_tcp::names::{DISCOVERY, Subsystem, host_nqn};
-use ballast_nvme_tcp::{Connect, ConnectError, Event, Session, SuspendedSession};
+use ballast_nvme_tcp::{Connect, ConnectError, Event, Session};
 use ballast_secure::{AUDIT, Secured};
 use ballast_session::Want;
 
 use super::association::Association;
-use super::{admin_queue, admission, authentication, discovery, io_queue};
-use crate::hosts::Hosts;
-use crate::hosts::socket::{ACCEPT_PAUSE, CLOSING_MAX, Quantum, close};
+use super::{admin_queue, admission, discovery, io_queue};
+use crate::hosts::socket::{Quantum, accept, close};
 use crate::hosts::throttle::Pause;
-use crate::limits::{NVME_HANDSHAKE_SECONDS_MAX, NVME_PASSING_ONE_IN};
+use crate::hosts::{Counted, Hosts};
+use crate::limits::{NVME_HANDSHAKE_MAX, NVME_PASSING_ONE_IN};
 use crate::security::{Caller, Denial, Pass};
 use crate::shards::Protocol;
 
@@ -37,31 +36,15 @@ impl Hosts {
         let hosts = self.clone();
         async move {
             loop {
-                match listener.accept().await {
-                    Ok((stream, from)) => {
-                        hosts.start(Secured::new(stream), Session::default(), None, from)
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, "can't accept an NVMe host");
-                        hosts.env.sleep(ACCEPT_PAUSE).await;
-                    }
-                }
+                let (stream, from) = accept(&hosts.env, &listener, "an NVMe host").await;
+                hosts.start_nvme(Secured::new(stream), Session::default(), None, from);
             }
         }
     }
 
-    /// Resumes a connection that shard 0 has accepted.
-    pub(crate) fn resume_nvme(
-        self: &Rc<Self>,
-        stream: Secured<AnyStream>,
-        session: SuspendedSession,
-        connect: Connect,
-        from: String,
-    ) {
-        self.start(stream, Session::resume(session), Some(connect), from);
-    }
-
-    fn start(
+    /// Starts the task of a connection. `asked` is the pending Connect of one that shard 0 has
+    /// handed over.
+    pub(crate) fn start_nvme(
         self: &Rc<Self>,
         stream: Secured<AnyStream>,
         session: Session,
@@ -69,26 +52,14 @@ impl Hosts {
         from: String,
     ) {
         let limit = self.config.nvme_connections;
-        if self.nvme.connections() >= limit + limit / NVME_PASSING_ONE_IN {
+        if self.nvme.connections.get() >= limit + limit / NVME_PASSING_ONE_IN {
             return tracing::warn!(from, limit, "too many NVMe connections");
         }
-        self.nvme.connections.set(self.nvme.connections() + 1);
-        let counted = Counted(self.clone());
+        let counted = Counted::new(self, |hosts| &hosts.nvme.connections);
         let (hosts, quantum, pause) = (self.clone(), Quantum::default(), Pause::default());
-        self.env.spawn(
-            Connection { hosts, stream, session, quantum, pause, from, pass: None, counted }
-                .run(asked),
-        );
-    }
-}
-
-/// Counts a connection until dropped. A node that stops waits for that.
-pub(super) struct Counted(Rc<Hosts>);
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.0.nvme.connections.set(self.0.nvme.connections() - 1);
-        self.0.closed.notify_waiters();
+        let connection =
+            Connection { hosts, stream, session, quantum, pause, from, pass: None, counted };
+        self.env.spawn(connection.run(asked));
     }
 }
 
@@ -107,18 +78,18 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// `asked` is the pending Connect of a connection that was handed over.
     async fn run(mut self, asked: Option<Connect>) {
         let hosts = self.hosts.clone();
-        let limit = Duration::from_secs(NVME_HANDSHAKE_SECONDS_MAX);
         let was_handed_over = asked.is_some();
         let connect = match asked {
             Some(connect) => Some(connect),
-            None => match timeout(&hosts.env, limit, self.first_event()).await.flatten() {
-                Some(Event::Connect(connect)) => Some(connect),
-                Some(other) => unreachable!("{other:?} before Connect"),
-                None => None,
-            },
+            None => {
+                match timeout(&hosts.env, NVME_HANDSHAKE_MAX, self.first_event()).await.flatten() {
+                    Some(Event::Connect(connect)) => Some(connect),
+                    Some(other) => unreachable!("{other:?} before Connect"),
+                    None => None,
+                }
+            }
         };
         let Some(connect) = connect else { return drop(self.close().await) };
         let caller = Caller::of(&self.stream, &self.from);
@@ -138,7 +109,8 @@ impl Connection {
         }
         let lease = Subsystem::parse(&connect.subsystem)
             .and_then(|named| Some((named.volume, named.lease?)));
-        self.pass = Some(hosts.config.security.pass_for_export(caller.clone(), lease));
+        self.pass =
+            Some(hosts.config.security.pass_under_lease(Traffic::Hosts, caller.clone(), lease));
         if connect.subsystem == DISCOVERY && connect.controller.is_none() {
             hosts.env.spawn(discovery::serve(self, connect));
             return;
@@ -162,7 +134,7 @@ impl Connection {
         let Some((mut this, subsystem)) = self.route(&connect, was_handed_over).await else {
             return;
         };
-        let (caller, told) = match authentication::prove(&mut this, subsystem, &connect).await {
+        let (caller, told) = match admission::prove(&mut this, subsystem, &connect).await {
             Ok(Some(proven)) => proven,
             Ok(None) => return drop(this.close().await),
             Err(error) => return this.refuse(&connect, error).await,
@@ -251,7 +223,7 @@ impl Connection {
     fn hand_over(self, shard: ShardId, connect: Connect) {
         let Self { hosts, stream, session, from, .. } = self;
         let protocol = || Protocol::Nvme(Box::new(session.suspend()), connect);
-        if let Err(error) = hosts.channels.hand_over(shard, stream, &from, protocol) {
+        if let Err(error) = hosts.links.channels.hand_over(shard, stream, &from, protocol) {
             tracing::warn!(from, %error, "can't hand an NVMe host to its volume's shard");
         }
     }
@@ -303,8 +275,7 @@ impl Connection {
     pub(super) async fn close(self) -> (Session, Counted) {
         let Self { hosts, stream, mut session, counted, .. } = self;
         session.end();
-        // A host that has gone needs no replies.
-        let _ = timeout(&hosts.env, CLOSING_MAX, close(stream, session.replies())).await;
+        close(&hosts.env, stream, session.replies()).await;
         (session, counted)
     }
 }

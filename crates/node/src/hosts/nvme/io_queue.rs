@@ -8,8 +8,12 @@ use std::future::poll_fn;
 use std::io;
 use std::rc::Rc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use ballast_block::{ByteRange, IoCommand, IoError, IoReply};
+use ballast_env::Env;
+use ballast_env::clock::timeout;
+use ballast_env::planted::PlantedBug;
 use ballast_nvme_tcp::{Event, Status};
 use ballast_session::CommandId;
 use futures_util::future::{LocalBoxFuture, join};
@@ -17,11 +21,15 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::association::{Association, Ending};
 use super::connection::Connection;
-use super::planted;
+use super::opening;
+use crate::hosts::Hosts;
 use crate::hosts::client::VolumeClient;
 
 /// Ranges of one NVMe trim command that run at a time. Each takes 7 KiB while it runs.
 const NVME_TRIMS_AT_ONCE_MAX: usize = 4;
+
+/// How long a command runs before a planted bug gives it a path error.
+const PLANTED_ERROR_AFTER: Duration = Duration::from_millis(50);
 
 /// A command's result; `None` only with a planted bug.
 type Completion = (CommandId, Option<Result<IoReply, IoError>>);
@@ -98,17 +106,18 @@ impl IoQueue {
         }
         match &event {
             Event::Command { command, .. } => {
-                self.connection.pause.charge(client.throttle(), command)
+                self.connection.pause.charge(client.throttle.as_ref(), command)
             }
-            Event::Trim { .. } => self.connection.pause.charge_bytes(client.throttle(), 0),
+            Event::Trim { .. } => self.connection.pause.charge_bytes(client.throttle.as_ref(), 0),
             _ => {}
         }
         match event {
             Event::PayloadBuffer { length } => {
                 self.connection.session.payload_buffer(hosts.buffers.get(length));
             }
-            Event::Command { id, command } if planted::is_any(&hosts.env) => {
-                let run = planted::run(hosts.clone(), self.association.clone(), client, command);
+            Event::Command { id, command } if has_planted_bug(&hosts.env) => {
+                let run =
+                    run_with_planted_bug(hosts.clone(), self.association.clone(), client, command);
                 self.running.push(Box::pin(async move { (id, run.await) }));
             }
             Event::Command { id, command } => {
@@ -141,4 +150,38 @@ async fn trim(client: &VolumeClient, ranges: Vec<ByteRange>) -> Result<IoReply, 
             None => return worst.map_or(Ok(IoReply::Done), Err),
         }
     }
+}
+
+fn has_planted_bug(env: &Env) -> bool {
+    env.is_planted(PlantedBug::PathReopened) || env.is_planted(PlantedBug::PathErrorAfterStart)
+}
+
+/// Runs a command in the two ways that the path rules forbid, for the simulator to find. `None`
+/// stands for a path error.
+async fn run_with_planted_bug(
+    hosts: Rc<Hosts>,
+    association: Rc<Association>,
+    client: Rc<VolumeClient>,
+    command: IoCommand,
+) -> Option<Result<IoReply, IoError>> {
+    let IoCommand::Write { range, data } = &command else { return Some(client.run(command).await) };
+    let mut copy = hosts.buffers.get(data.len());
+    copy.copy_from_slice(data);
+    let again = IoCommand::Write { range: *range, data: copy };
+    let mut running = Box::pin(async move { client.run(command).await });
+    if hosts.env.is_planted(PlantedBug::PathErrorAfterStart) {
+        let result = timeout(&hosts.env, PLANTED_ERROR_AFTER, &mut running).await;
+        if result.is_none() {
+            hosts.env.spawn(async move { drop(running.await) });
+        }
+        return result;
+    }
+    let result = running.await;
+    if matches!(result, Err(IoError::Fenced))
+        && let Some(mut client) = opening::unattached(&hosts, &association, false)
+        && client.try_attach(false).await == Some(Ok(()))
+    {
+        return Some(client.run(again).await);
+    }
+    Some(result)
 }

@@ -4,18 +4,14 @@
 //! the others are standbys. docs/internals/nvme-paths.md has the rules, and why they keep a command
 //! that the host has repeated elsewhere from being applied late (hazard **ghost-write**).
 
-mod activity;
 mod admin_queue;
 mod admission;
 mod association;
-mod authentication;
 mod connection;
 mod discovery;
 mod io_queue;
 mod opening;
-mod planted;
 mod poll;
-mod size;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +23,7 @@ use ballast_block::{GroupId, NodeId};
 use ballast_env::clock::timeout;
 use ballast_env::network::Address;
 use futures_util::future::{join, join_all};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
 use self::association::Association;
 pub(crate) use self::discovery::PortalAskV1;
@@ -37,44 +33,22 @@ use crate::peers::calls::Callee;
 /// How long one request to move paths waits for a standby to open.
 const MOVE_MAX: Duration = Duration::from_secs(1);
 
-/// Requests of one shard to open an NVMe path that run at a time: each may wake a volume.
-const NVME_PATHS_OPENING_MAX: usize = 32;
-
 /// An association's volume, and its controller's id.
 type Key = (GroupId, u16);
 
+#[derive(Default)]
 pub(super) struct Paths {
     /// Where this node listens. Only shard 0 knows.
     address: RefCell<Option<Address>>,
-    connections: Cell<usize>,
+    pub(super) connections: Cell<usize>,
     living: RefCell<BTreeMap<Key, Rc<Association>>>,
     added: Notify,
     /// The slot of the controller id that was given out last.
     last_slot: Cell<Option<u16>>,
-    /// Bounds the requests to open a path: a node that ends may leave a thousand volumes.
-    opening: Semaphore,
     timed_out: Cell<u64>,
 }
 
-impl Default for Paths {
-    fn default() -> Self {
-        Self {
-            address: RefCell::default(),
-            connections: Cell::new(0),
-            living: RefCell::default(),
-            added: Notify::new(),
-            last_slot: Cell::new(None),
-            opening: Semaphore::new(NVME_PATHS_OPENING_MAX),
-            timed_out: Cell::new(0),
-        }
-    }
-}
-
 impl Paths {
-    pub(super) fn connections(&self) -> usize {
-        self.connections.get()
-    }
-
     fn all(&self) -> Vec<Rc<Association>> {
         self.living.borrow().values().cloned().collect()
     }
@@ -100,7 +74,7 @@ impl Hosts {
     pub(crate) fn nvme_counts(&self) -> NvmeCounts {
         let living = self.nvme.living.borrow();
         let open = living.values().filter(|path| path.client().is_some()).count();
-        let (connections, timed_out) = (self.nvme.connections(), self.nvme.timed_out.get());
+        let (connections, timed_out) = (self.nvme.connections.get(), self.nvme.timed_out.get());
         NvmeCounts { connections, open, standby: living.len() - open, timed_out }
     }
 

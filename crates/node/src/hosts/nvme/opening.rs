@@ -69,12 +69,8 @@ pub(super) fn unattached(
 ) -> Option<VolumeClient> {
     let state = hosts.cluster.state();
     let volume = state.volume_of_group(association.target.group_id)?;
-    Some(VolumeClient::unattached(
-        hosts.clone(),
-        volume,
-        read_only,
-        association.target.subsystem.lease,
-    ))
+    let lease = association.target.subsystem.lease;
+    Some(VolumeClient::unattached(hosts.clone(), volume, read_only, lease))
 }
 
 /// Stands by until the path is open. `None` if it never can be.
@@ -115,7 +111,7 @@ async fn is_wanted(hosts: &Hosts, association: &Association) -> bool {
     let writer = member.and_then(|member| member.state().writer_before(target.subsystem.lease));
     if !association.takes_over() {
         if let Some(writer) = writer
-            && hosts.groups.is_alive_at_its_node(target.group_id, writer).await
+            && hosts.groups.ask_serving_node(target.group_id, writer).await.is_alive
         {
             return false;
         }
@@ -142,7 +138,7 @@ async fn ask(
     let mut client = unattached(hosts, association, association.target.read_only)?;
     let (begun, mut backoff) = (hosts.env.now(), Backoff::new());
     loop {
-        let turn = hosts.nvme.opening.acquire().await.expect("it is never closed");
+        let turn = hosts.nvme_opening.acquire().await.expect("it is never closed");
         let takes_over = association.takes_over();
         if let Some(outcome) = client.try_attach(!takes_over).await {
             // Only a volume without a lease can refuse this wish, and would do so again at once.

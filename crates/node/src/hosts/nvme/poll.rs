@@ -16,7 +16,7 @@ use ballast_nvme_tcp::{ConnectError, Controller};
 use super::admission::find;
 use super::association::{Association, Ending};
 use crate::hosts::Hosts;
-use crate::limits::NVME_HANDSHAKE_SECONDS_MAX;
+use crate::limits::NVME_HANDSHAKE_MAX;
 
 const ROUND: Duration = Duration::from_millis(200);
 
@@ -66,12 +66,11 @@ impl Hosts {
 
 fn check_times(hosts: &Hosts, association: &Association, now: Instant) {
     let keep_alive = association.controller.borrow().keep_alive();
-    let handshake = Duration::from_secs(NVME_HANDSHAKE_SECONDS_MAX);
     let activity = &association.activity;
     let is_stuck = activity.is_stuck_for(CUT_OFF_MAX, now);
     if !keep_alive.is_zero() && activity.is_silent_for(keep_alive + GRACE, now) {
         association.end(hosts, Ending::HostSilent);
-    } else if activity.lacks_io_queue_for(handshake, now) {
+    } else if activity.lacks_io_queue_for(NVME_HANDSHAKE_MAX, now) {
         association.end(hosts, Ending::Incomplete);
     } else if is_stuck && !reaches_majority(hosts, association.target.group_id) {
         association.end(hosts, Ending::CutOff);
