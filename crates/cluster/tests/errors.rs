@@ -12,7 +12,7 @@ use ballast_cluster::snapshot_groups::SnapshotGroupError;
 use ballast_cluster::snapshots::SnapshotError;
 use ballast_cluster::stops::StopError;
 use ballast_cluster::trash::TrashError;
-use ballast_cluster::volumes::{PlacementError, VolumeError};
+use ballast_cluster::volumes::{PlacementError, VolumeCommandError, VolumeError};
 use ballast_cluster::{Code, Coded, Error, LevelError, Reply};
 
 /// A new error adds a line to the file. No line may change or go.
@@ -34,6 +34,7 @@ fn reasons_are_unique_and_keep_their_codes() {
         SnapshotGroupError::REASONS,
         StopError::REASONS,
         TrashError::REASONS,
+        VolumeCommandError::REASONS,
         VolumeError::REASONS,
     ]
     .concat();

@@ -6,7 +6,7 @@ use crate::common::{
 };
 use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_cluster::replicas::{ReplicaCommand, ReplicaError};
-use ballast_cluster::volumes::{PlacementError, VolumeCommand, VolumeError};
+use ballast_cluster::volumes::{PlacementError, VolumeCommand, VolumeCommandError, VolumeError};
 use ballast_cluster::{
     ClusterState, Code, Command, PoolState, ReplicaState, Reply, SizeProblem, VolumePhase,
 };
@@ -156,7 +156,7 @@ fn resize_grows_only() {
     assert_eq!(created(state.apply(resize(32 * MIB))).size_bytes, 32 * MIB);
     assert_eq!(state.revision(), revision);
     let refusal = refused(state.apply(resize(16 * MIB)));
-    assert_eq!(refusal.reason, VolumeError::SHRINK_REFUSED);
+    assert_eq!(refusal.reason, VolumeCommandError::SHRINK_REFUSED);
     let refusal = refused(state.apply(resize(32 * MIB + 1)));
     assert_eq!(refusal.reason, VolumeError::VOLUME_SIZE_INVALID);
     let unknown = Command::Volume(VolumeCommand::Resize { volume: volume_id(2), size_bytes: MIB });

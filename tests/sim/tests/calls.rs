@@ -7,7 +7,7 @@ use ballast_block::{BlockRange, NodeId};
 use ballast_cluster::Code;
 use ballast_cluster::leases::LeaseError;
 use ballast_cluster::nodes::Duty;
-use ballast_cluster::volumes::VolumeError;
+use ballast_cluster::volumes::{VolumeCommandError, VolumeError};
 use ballast_sim::admin::{lease_request, volume_near};
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::Crash;
@@ -52,7 +52,7 @@ fn a_preview_gets_the_answer_of_its_request_and_changes_nothing() {
         }
         assert_eq!(
             preview(&scene, resize(1 << 20)).await.error_reason,
-            VolumeError::SHRINK_REFUSED.as_str()
+            VolumeCommandError::SHRINK_REFUSED.as_str()
         );
         assert_eq!(preview(&scene, delete.clone()).await.deleted.unwrap().kept_seconds, 3600);
         scene.world.sleep_ms(5_000).await;

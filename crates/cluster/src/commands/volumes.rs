@@ -6,6 +6,7 @@
 
 use ballast_block::attributes::AttributeChanges;
 use ballast_block::{DiskClass, Feature, Level, VolumeId};
+use ballast_derive::Coded;
 
 use super::backups::{restores, standby};
 pub use super::creation::CreateVolume;
@@ -107,13 +108,8 @@ impl ClusterState {
         check_phase(&volume.name, volume.phase)?;
         check_volume_size(&volume.name, size)?;
         if size < volume.size_bytes {
-            let (size_bytes, asked_bytes) = (volume.size_bytes, size);
-            return Err(VolumeError::ShrinkRefused {
-                name: volume.name.clone(),
-                size_bytes,
-                asked_bytes,
-            }
-            .into());
+            let (name, size_bytes, asked_bytes) = (volume.name.clone(), volume.size_bytes, size);
+            return Err(VolumeCommandError::ShrinkRefused { name, size_bytes, asked_bytes }.into());
         }
         let changed = size != volume.size_bytes;
         volume.size_bytes = size;
@@ -179,7 +175,7 @@ pub(crate) fn modify(state: &mut ClusterState, command: ModifyVolume) -> Result<
         return Ok(Effect { reply: Reply::Volume(after), changed: false });
     }
     if seen_revision < before.modified_at {
-        return Err(VolumeError::VolumeMovedOn(after.name).into());
+        return Err(VolumeCommandError::VolumeMovedOn(after.name).into());
     }
     // Keeping the replicas that it has is never refused, whatever its source or its clones want.
     let is_new_count =
@@ -205,7 +201,7 @@ fn check_goal(state: &ClusterState, before: &Volume, after: &Volume) -> Result<(
     if let Some(source) = source_of(state, after)
         && (wanted > source.replicas_wanted() || disks != before.disks)
     {
-        return Err(VolumeError::CloneTiedToSource { volume, of: handle(source) }.into());
+        return Err(VolumeCommandError::CloneTiedToSource { volume, of: handle(source) }.into());
     }
     let is_wider =
         |clone: &&Volume| !clone.part.changes.widening && clone.replicas_wanted() > wanted;
@@ -275,4 +271,26 @@ pub(crate) fn goal_left(state: &ClusterState, volume: &Volume) -> Goal {
         replicas: volume.goal.replicas.filter(|&count| !has(count)),
         moves_to_class: volume.goal.moves_to_class && disks.any(|disk| !disk.is_of(volume.disks)),
     }
+}
+
+/// The errors that only the commands of this file give.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
+#[code(FailedPrecondition)]
+pub enum VolumeCommandError {
+    #[code(InvalidArgument)]
+    #[error(
+        "volume {name:?} has {} and can't shrink to {}: create a smaller volume and copy",
+        exact(*size_bytes),
+        exact(*asked_bytes)
+    )]
+    ShrinkRefused { name: String, size_bytes: u64, asked_bytes: u64 },
+    #[code(Aborted)]
+    #[error("volume {0:?} was changed since the request was made: ask again")]
+    VolumeMovedOn(String),
+    #[code(InvalidArgument)]
+    #[error(
+        "volume {volume:?} lies beside its source {of:?}, so it can't have more replicas than that, \
+         or other disks: change the source, or run `ballastctl volume flatten {volume}` first"
+    )]
+    CloneTiedToSource { volume: String, of: String },
 }

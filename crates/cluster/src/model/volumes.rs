@@ -646,6 +646,7 @@ pub(crate) fn class_in_words(class: Option<DiskClass>) -> String {
     class.map_or_else(|| "disks of any class".to_owned(), |class| format!("{class} disks"))
 }
 
+/// The errors about volumes that the commands of several files give.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[code(FailedPrecondition)]
 pub enum VolumeError {
@@ -684,28 +685,12 @@ pub enum VolumeError {
     VolumeNotReady { name: String },
     #[error("volume {name:?} is being deleted: create another one")]
     VolumeBeingDeleted { name: String },
-    #[code(InvalidArgument)]
-    #[error(
-        "volume {name:?} has {} and can't shrink to {}: create a smaller volume and copy",
-        exact(*size_bytes),
-        exact(*asked_bytes)
-    )]
-    ShrinkRefused { name: String, size_bytes: u64, asked_bytes: u64 },
-    #[code(Aborted)]
-    #[error("volume {0:?} was changed since the request was made: ask again")]
-    VolumeMovedOn(String),
     #[code(AlreadyExists)]
     #[error(
         "volume {volume:?} exists and is different: {difference}; change it with `ballastctl \
          volume set`, or use another name"
     )]
     AttributesDiffer { volume: String, difference: String },
-    #[code(InvalidArgument)]
-    #[error(
-        "volume {volume:?} lies beside its source {of:?}, so it can't have more replicas than that, \
-         or other disks: change the source, or run `ballastctl volume flatten {volume}` first"
-    )]
-    CloneTiedToSource { volume: String, of: String },
     #[code(AlreadyExists)]
     #[error("volume {volume:?} exists and is different: it asks for {}, not for {asked} disks", class_in_words(*has))]
     DiskClassDiffers { volume: String, has: Option<DiskClass>, asked: DiskClass },
