@@ -55,6 +55,6 @@ pub use model::{
     NodeState, Part, Past, Pool, PoolSpace, PoolStart, PoolState, READER_VERSION, Replica,
     ReplicaState, Rewrites, Rollback, RollbackPhase, Snapshot, SnapshotContent, SnapshotLease,
     SnapshotPhase, Snapshots, Source, Start, StateError, Volume, VolumePhase, domains,
-    is_node_name, readers,
+    is_node_name, numbered, readers,
 };
 pub use stored::StateProblem;

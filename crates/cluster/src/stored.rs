@@ -109,6 +109,24 @@ elements! {
     (A, B, C, D, E)[3] = D; (A, B, C, D, E)[4] = E;
 }
 
+/// Implements [`Form`] by two expressions.
+macro_rules! form {
+    ($form:ident: $type:ty => $record:ty, |$value:pat_param| $store:expr, |$stored:pat_param| $load:expr) => {
+        impl crate::stored::Form<$type> for $form {
+            type Record = $record;
+
+            fn store($value: &$type) -> Self::Record {
+                $store
+            }
+
+            fn load($stored: Self::Record) -> Result<$type, crate::stored::StateProblem> {
+                $load
+            }
+        }
+    };
+}
+pub(crate) use form;
+
 /// The usual form: the type's own.
 pub(crate) struct Plain;
 
@@ -168,32 +186,6 @@ impl<T: StoredOneof> Form<T> for Inline {
     }
 }
 
-/// A value that contains its key in a map. Such a map is stored as the list of its values.
-pub(crate) trait Keyed: Stored {
-    type Key: Ord;
-
-    fn key(&self) -> Self::Key;
-}
-
-pub(crate) struct ByKey;
-
-impl<V: Keyed + Clone + Eq> Form<Shared<BTreeMap<V::Key, V>>> for ByKey
-where
-    V::Key: Clone,
-{
-    type Record = Vec<V::Record>;
-
-    fn store(map: &Shared<BTreeMap<V::Key, V>>) -> Self::Record {
-        map.values().map(V::store).collect()
-    }
-
-    fn load(records: Self::Record) -> Result<Shared<BTreeMap<V::Key, V>>, StateProblem> {
-        let mut map = BTreeMap::new();
-        load_distinct(records, |value: V| map.insert(value.key(), value))?;
-        Ok(Shared::new(map))
-    }
-}
-
 /// Loads each record and passes the value to `insert`, which must not replace an earlier one.
 pub(crate) fn load_distinct<V: Stored>(
     records: Vec<V::Record>,
@@ -213,19 +205,13 @@ macro_rules! entries {
         #[derive(Stored)]
         pub(crate) struct $name($(#[$key_tag])* $key, $(#[$value_tag])* $value);
 
-        impl crate::stored::Form<BTreeMap<$key, $value>> for $name {
-            type Record = Vec<crate::stored::Record<Self>>;
-
-            fn store(map: &BTreeMap<$key, $value>) -> Self::Record {
-                let entry = |(key, value)| Self(Clone::clone(key), Clone::clone(value)).store();
-                map.iter().map(entry).collect()
-            }
-
-            fn load(records: Self::Record) -> Result<BTreeMap<$key, $value>, crate::stored::StateProblem> {
-                let entries = records.into_iter().map(<Self as Stored>::load);
-                entries.map(|entry| entry.map(|Self(key, value)| (key, value))).collect()
-            }
-        }
+        crate::stored::form!($name: BTreeMap<$key, $value> => Vec<crate::stored::Record<Self>>, |map| {
+            let entry = |(key, value)| Self(Clone::clone(key), Clone::clone(value)).store();
+            map.iter().map(entry).collect()
+        }, |records| {
+            let entries = records.into_iter().map(<Self as Stored>::load);
+            entries.map(|entry| entry.map(|Self(key, value)| (key, value))).collect()
+        });
     };
 }
 pub(crate) use entries;

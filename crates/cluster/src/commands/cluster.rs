@@ -18,8 +18,8 @@ use super::keys::erasures;
 use super::replicas::changes;
 use super::{Apply, Effect, nodes, replay, snapshot_groups, trash};
 use crate::error::Error;
-use crate::model::{ClusterState, Pool, PoolStart, PoolState, SKIPPED, VolumePhase};
-use crate::stored::{Form, StateProblem, Stored, entries};
+use crate::model::{ClusterState, Pool, PoolStart, SKIPPED, VolumePhase};
+use crate::stored::{Stored, entries, form};
 
 #[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub enum ClusterCommand {
@@ -81,17 +81,7 @@ entries!(PoolStarts(
 /// Stores the first level as 1, unlike [`Level::number`].
 struct ExactLevel;
 
-impl Form<Level> for ExactLevel {
-    type Record = u32;
-
-    fn store(level: &Level) -> u32 {
-        level.0
-    }
-
-    fn load(number: u32) -> Result<Level, StateProblem> {
-        Ok(Level(number))
-    }
-}
+form!(ExactLevel: Level => u32, |level| level.0, |number| Ok(Level(number)));
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeLevel {
@@ -200,8 +190,7 @@ impl ClusterState {
         }
         replay::note_rise(self);
         if to.has(Feature::OwnWrites) {
-            let deleted = self.volumes().filter(|volume| volume.phase == VolumePhase::Deleting);
-            for id in deleted.map(|volume| volume.id).collect::<Vec<_>>() {
+            for id in self.volume_ids(|volume| volume.phase == VolumePhase::Deleting) {
                 self.release_base_of_deleted(id);
             }
         }
@@ -236,7 +225,7 @@ impl ClusterState {
         snapshot_groups::recover(self);
         jobs::recover(self, SKIPPED);
         for pool in lost {
-            if let Some(&pool) = self.pools.get(pool).filter(|pool| pool.state != PoolState::Lost) {
+            if let Some(&pool) = self.pools.get(pool).filter(|pool| !pool.is_lost()) {
                 self.abandon(&pool);
             }
         }
@@ -246,7 +235,7 @@ impl ClusterState {
 
 /// Whether `starts` has the pool's latest start. True for a lost pool, which never starts again.
 fn is_started(pool: &Pool, starts: &BTreeMap<PoolId, PoolStart>) -> bool {
-    pool.state == PoolState::Lost || starts.get(&pool.id) == Some(&pool.start())
+    pool.is_lost() || starts.get(&pool.id) == Some(&pool.start())
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]

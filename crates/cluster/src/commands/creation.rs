@@ -3,16 +3,15 @@
 
 use ballast_block::{DiskClass, Feature, GroupId, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
 
-use super::{Effect, Reply, keys, placement};
+use super::{Effect, keys, placement};
 use crate::error::Error;
 use crate::model::{
-    Ancestry, Changes, ClusterState, Encryption, Part, PoolState, Profile, Replica, ReplicaState,
-    SnapshotError, Source, Volume, VolumeError, check_replica_count, check_schedule_names,
-    check_volume_name, check_volume_size,
+    ClusterState, Encryption, Part, Profile, Replica, ReplicaState, SnapshotError, Source, Volume,
+    VolumeError, check_replica_count, check_schedule_names, check_volume_name, check_volume_size,
 };
 use crate::stored::Stored;
 
-#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct CreateVolume {
     /// Random, drawn by the proposer; unused when the volume exists.
     #[stored(1, bytes)]
@@ -57,62 +56,60 @@ impl ClusterState {
             check_same_attributes(volume, &command.profile)?;
             return existing_volume(volume, command.size_bytes, command.replicas, command.disks);
         }
-        keys::check_known(self, command.key.as_deref())?;
-        check_schedule_names(&command.name, &command.profile.schedules)?;
-        self.check_id_is_free(command.volume)?;
-        let (shard, places) = placement::choose(self, &command)?;
-        let volume = self.add_volume(command, shard, places, None);
-        Ok(Effect { reply: Reply::Volume(volume), changed: true })
+        self.check_new_volume(&command)?;
+        let (shard, pools) = placement::choose(self, &command)?;
+        Ok(Effect::volume(self.add_volume(command, shard, &pools), true))
     }
 
-    pub(crate) fn check_id_is_free(&self, id: VolumeId) -> Result<(), Error> {
-        match self.volumes.get(&id) {
-            Some(volume) => {
-                Err(VolumeError::VolumeIdTaken { volume: id, name: volume.name.clone() }.into())
-            }
-            None => Ok(()),
-        }
+    /// Refuses an unknown key, invalid schedules, and an id that is in use.
+    pub(crate) fn check_new_volume(&self, command: &CreateVolume) -> Result<(), Error> {
+        keys::check_known(self, command.key.as_deref())?;
+        check_schedule_names(&command.name, &command.profile.schedules)?;
+        let Some(other) = self.volumes.get(&command.volume) else { return Ok(()) };
+        Err(VolumeError::VolumeIdTaken { volume: other.id, name: other.name.clone() }.into())
     }
 
     pub(crate) fn add_volume(
         &mut self,
         command: CreateVolume,
         shard: ShardId,
-        places: Vec<(NodeId, PoolId)>,
-        ancestry: Option<Ancestry>,
-    ) -> Volume {
+        pools: &[PoolId],
+    ) -> &mut Volume {
         let group_id = GroupId(self.next_group);
         self.next_group += 1;
-        let replicas = places.iter().map(|&(_, pool)| self.add_replica(group_id, pool)).collect();
+        let replicas = pools.iter().map(|&pool| self.add_replica(group_id, pool)).collect();
         let is_chosen =
             |node: &NodeId| self.level.has(Feature::Upkeep) && command.preferred.contains(node);
-        let chosen_nodes = places.iter().map(|&(node, _)| node).filter(is_chosen).collect();
+        let chosen_nodes =
+            pools.iter().map(|pool| self.pools[pool].node).filter(is_chosen).collect();
         let asked = self.revision + 1;
-        let part =
-            Part { group_id, shard, replicas, changes: Changes::default(), snapshots_reported: 0 };
         let volume = Volume {
+            id: command.volume,
+            name: command.name,
+            size_bytes: command.size_bytes,
+            founded_bytes: command.size_bytes,
+            part: Part { group_id, shard, replicas, ..Part::default() },
+            replica_count: command.replicas,
             created_at_ms: command.created_at_ms,
-            ancestry,
             chosen_nodes,
             disks: command.disks,
             encryption: command
                 .key
                 .map(|key| Box::new(Encryption { key, asked, from_birth: true })),
             profile: command.profile,
-            ..Volume::new(command.volume, command.name, command.size_bytes, part, command.replicas)
+            ..Volume::default()
         };
         self.names.insert(volume.name.clone(), volume.id);
         self.volume_groups.insert(group_id, volume.id);
-        self.volumes.insert(volume.id, volume.clone());
-        volume
+        self.volumes.insert(volume.id, volume);
+        &mut self.volumes[&command.volume]
     }
 
     /// Makes the record of a new replica. The caller lists it in its volume.
     pub(crate) fn add_replica(&mut self, group_id: GroupId, pool: PoolId) -> ReplicaId {
-        let (id, node) = (ReplicaId(self.next_replica), self.pools[&pool].node);
-        self.next_replica += 1;
+        let (id, node) = (self.new_replica_id(), self.pools[&pool].node);
         // Only a clone is ever placed on a lost pool.
-        let is_lost = self.pools[&pool].state == PoolState::Lost;
+        let is_lost = self.pools[&pool].is_lost();
         let state = if is_lost { ReplicaState::Lost } else { ReplicaState::Creating };
         self.replicas.insert(Replica { id, group_id, node, pool, state });
         id

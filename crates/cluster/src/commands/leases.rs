@@ -209,7 +209,7 @@ impl ClusterState {
         epoch: Option<Epoch>,
         seen_revision: Option<u64>,
     ) -> Result<Effect, Error> {
-        let volume = self.volumes.get_mut(&id).ok_or(VolumeError::UnknownVolume { volume: id })?;
+        let volume = self.volume_mut(id)?;
         check_seen(volume, seen_revision)?;
         volume.check_not_restoring()?;
         if volume.lease(host).is_some() {

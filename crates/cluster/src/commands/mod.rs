@@ -30,7 +30,7 @@ use prost::Message;
 
 use crate::error::Error;
 use crate::model::{ClusterState, PoolStart, Snapshot, Volume};
-use crate::stored::{Form, Record, StateProblem, Stored};
+use crate::stored::{Record, Stored, form};
 
 #[derive(Clone, Debug, PartialEq, Eq, Stored)]
 #[allow(clippy::large_enum_variant, reason = "a reply lives for one call")]
@@ -159,20 +159,15 @@ pub(crate) struct SnapshotReply {
     clones: u32,
 }
 
-impl Form<Snapshot> for SnapshotReply {
-    type Record = Self;
+form!(SnapshotReply: Snapshot => Self, |snapshot| {
+    Self { snapshot: snapshot.store(), volume: snapshot.volume.store(), clones: snapshot.clones }
+}, |Self { snapshot, volume, clones }| {
+    Ok(Snapshot { volume: VolumeId::load(volume)?, clones, ..Snapshot::load(snapshot)? })
+});
 
-    fn store(snapshot: &Snapshot) -> Self {
-        Self {
-            snapshot: snapshot.store(),
-            volume: snapshot.volume.store(),
-            clones: snapshot.clones,
-        }
-    }
-
-    fn load(Self { snapshot, volume, clones }: Self) -> Result<Snapshot, StateProblem> {
-        Ok(Snapshot { volume: VolumeId::load(volume)?, clones, ..Snapshot::load(snapshot)? })
-    }
+/// Assigns `value`, and returns whether that has changed anything.
+fn set<T: PartialEq>(place: &mut T, value: T) -> bool {
+    std::mem::replace(place, value) != *place
 }
 
 fn truncated(mut text: String, bytes: usize) -> String {

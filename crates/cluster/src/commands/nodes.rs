@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::limits::PEER_ADDRESS_BYTES_MAX;
-use ballast_block::{Feature, Level, NodeId, ReplicaId, ShardId};
+use ballast_block::{Feature, Level, NodeId, ShardId};
 
 use super::placement::check_disk;
-use super::{Apply, Effect, Reply};
+use super::{Apply, Effect, Reply, set};
 use crate::error::Error;
 use crate::limits::{CLUSTER_NODES_MAX, LABEL_BYTES_MAX, NODE_ID_PERIOD, NODE_LABELS_MAX};
 pub use crate::model::nodes::*;
@@ -106,9 +106,7 @@ impl Apply for RosterCommand {
             Self::Cordon { node, on: true } => set_duty(state, node, Duty::Cordoned),
             Self::Cordon { node, on: false } => set_duty(state, node, Duty::Serving),
             Self::Drain(node) => set_duty(state, node, Duty::Draining),
-            Self::PausePlanner(on) => {
-                Ok(Effect::done(std::mem::replace(&mut state.is_planner_paused, on) != on))
-            }
+            Self::PausePlanner(on) => Ok(Effect::done(set(&mut state.is_planner_paused, on))),
             Self::Leave { node, dead } => leave(state, node, dead),
             Self::Voters(voters) => Ok(note_voters(state, &voters)),
             Self::Remove(node) => Ok(remove(state, node)),
@@ -151,30 +149,15 @@ impl ClusterState {
                 }
                 .into());
             }
-            let changed = known.peer_address != peer_address || known.labels != labels;
-            known.peer_address = peer_address;
-            known.labels = labels;
-            return Ok(Effect::done(changed));
+            let has_moved = set(&mut known.peer_address, peer_address);
+            return Ok(Effect::done(set(&mut known.labels, labels) || has_moved));
         }
         let all_vote = !self.level.has(Feature::Roster);
         let limit = if all_vote { VOTING_NODES_MAX } else { CLUSTER_NODES_MAX };
         if self.nodes.len() >= limit {
             return Err(NodeError::TooManyNodes { node: id, limit }.into());
         }
-        let node = Node {
-            id,
-            name,
-            peer_address,
-            labels,
-            state: NodeState::Registered,
-            member: None,
-            replacing: false,
-            last_granted: None,
-            stand_in: None,
-            votes: all_vote,
-            duty: Duty::Serving,
-            maintenance: None,
-        };
+        let node = Node { id, name, peer_address, labels, votes: all_vote, ..Node::default() };
         self.nodes.insert(id, node);
         Ok(Effect::done(true))
     }
@@ -213,7 +196,7 @@ pub fn are_labels_in_bounds(labels: &BTreeMap<String, String>) -> bool {
 
 fn set_duty(state: &mut ClusterState, node: NodeId, duty: Duty) -> Result<Effect, Error> {
     check_stays(state, node)?;
-    Ok(Effect::done(std::mem::replace(&mut node_mut(state, node)?.duty, duty) != duty))
+    Ok(Effect::done(set(&mut node_mut(state, node)?.duty, duty)))
 }
 
 fn node_mut(state: &mut ClusterState, node: NodeId) -> Result<&mut Node, Error> {
@@ -237,7 +220,7 @@ fn join(
     let (node, labels) = match known {
         Some(known) => {
             check_stays(state, known.id)?;
-            let has_any = state.pools_on(known.id).any(|pool| pool.state != PoolState::Lost);
+            let has_any = state.pools_on(known.id).any(|pool| !pool.is_lost());
             if member_of(state, known.id).is_some() || has_any && has_pools_of.is_none() {
                 return Err(NodeError::NodeHasPool { name }.into());
             }
@@ -246,8 +229,7 @@ fn join(
         None => (unused_id(state, above).ok_or(NodeError::NoNodeIdLeft)?, BTreeMap::new()),
     };
     state.register_node(RegisterNode { node, name, peer_address, labels })?;
-    let member = ReplicaId(state.next_replica);
-    state.next_replica += 1;
+    let member = state.new_replica_id();
     let record = node_mut(state, node)?;
     if !record.replacing {
         (record.member, record.replacing) = (Some(member), true);
@@ -258,11 +240,10 @@ fn join(
 
 fn stand_in(state: &mut ClusterState, node: NodeId) -> Result<Effect, Error> {
     let name = node_mut(state, node)?.name.clone();
-    if state.pools_on(node).all(|pool| pool.shard == ShardId(0) || pool.state == PoolState::Lost) {
+    if state.pools_on(node).all(|pool| pool.shard == ShardId(0) || pool.is_lost()) {
         return Err(NodeError::NoFurtherPool { name }.into());
     }
-    let member = ReplicaId(state.next_replica);
-    state.next_replica += 1;
+    let member = state.new_replica_id();
     node_mut(state, node)?.stand_in = Some(member);
     let first = state.pools.values_mut().filter(|pool| pool.place() == node.first_shard());
     first
@@ -297,20 +278,17 @@ fn leave(state: &mut ClusterState, node: NodeId, dead: bool) -> Result<Effect, E
     let held = replicas_in_the_way(state, node);
     let held: Vec<_> = held.filter_map(|replica| state.volume_of_group(replica.group_id)).collect();
     if dead {
-        let pools = state.pools_on(node).filter(|pool| pool.state != PoolState::Lost);
+        let pools = state.pools_on(node).filter(|pool| !pool.is_lost());
         let pools: Vec<Pool> = pools.copied().collect();
         pools.iter().try_for_each(|pool| state.check_can_be_abandoned(pool))?;
         if let Some(new) = held.iter().find(|volume| never_forms_without(state, volume, node)) {
             return Err(NodeError::CreationNeedsNode { name, volume: handle(new) }.into());
         }
         let has_place = |volume: &Volume| {
-            let is_free =
-                |id| state.replicas_of(volume.part.group_id).all(|replica| replica.node != id);
+            let is_free = |id| !state.has_replica_on(&volume.part, id);
             let has_disk = |id| {
                 let mut pools = state.pools_on(id);
-                pools.any(|pool| {
-                    pool.state != PoolState::Lost && check_disk(pool, volume.disks).is_ok()
-                })
+                pools.any(|pool| !pool.is_lost() && check_disk(pool, volume.disks).is_ok())
             };
             state
                 .nodes()
@@ -333,8 +311,7 @@ fn leave(state: &mut ClusterState, node: NodeId, dead: bool) -> Result<Effect, E
 fn note_voters(state: &mut ClusterState, voters: &BTreeSet<NodeId>) -> Effect {
     let mut changed = false;
     for node in state.nodes.values_mut() {
-        let votes = voters.contains(&node.id);
-        changed |= std::mem::replace(&mut node.votes, votes) != votes;
+        changed |= set(&mut node.votes, voters.contains(&node.id));
     }
     Effect::done(changed)
 }

@@ -42,25 +42,17 @@ type Candidates = BTreeMap<NodeId, Vec<Rank>>;
 pub fn choose(
     state: &ClusterState,
     command: &CreateVolume,
-) -> Result<(ShardId, Vec<(NodeId, PoolId)>), Error> {
-    let CreateVolume { name, replicas: wanted, preferred, absent, .. } = command;
+) -> Result<(ShardId, Vec<PoolId>), Error> {
+    let &CreateVolume { ref name, replicas: wanted, ref preferred, ref absent, .. } = command;
     let registered = count(state.nodes().count());
-    if registered < *wanted {
-        return Err(PlacementError::TooFewNodes {
-            name: name.clone(),
-            wanted: *wanted,
-            registered,
-        }
-        .into());
+    if registered < wanted {
+        return Err(PlacementError::TooFewNodes { name: name.clone(), wanted, registered }.into());
     }
     let serving = count(state.nodes().filter(|node| node.duty == Duty::Serving).count());
-    if serving < *wanted {
-        return Err(PlacementError::TooFewServingNodes {
-            volume: name.clone(),
-            wanted: *wanted,
-            serving,
-        }
-        .into());
+    if serving < wanted {
+        return Err(
+            PlacementError::TooFewServingNodes { volume: name.clone(), wanted, serving }.into()
+        );
     }
     let shards = suitable(state, command)?;
     let mut best: Option<(ShardRank, Vec<Rank>)> = None;
@@ -71,8 +63,8 @@ pub fn choose(
             condition => Doubt::Disk(condition),
         };
         let wish = |rank: &Rank| (doubt(rank), place_among(preferred, rank.2));
-        let ranks = pick(state, ranks, *wanted as usize, Vec::new(), wish);
-        if count(ranks.len()) < *wanted {
+        let ranks = pick(state, ranks, wanted as usize, Vec::new(), wish);
+        if count(ranks.len()) < wanted {
             continue;
         }
         let Some(worst) = ranks.iter().map(|(free, ..)| *free).max() else { continue };
@@ -86,11 +78,8 @@ pub fn choose(
             best = Some((rank, ranks));
         }
     }
-    let Some((_, ranks)) = best else { return Err(shortage(&shards, name, *wanted)) };
-    Ok((
-        state.pools[&ranks[0].3].shard,
-        ranks.into_iter().map(|(_, _, node, pool)| (node, pool)).collect(),
-    ))
+    let Some((_, ranks)) = best else { return Err(shortage(&shards, name, wanted)) };
+    Ok((state.pools[&ranks[0].3].shard, ranks.into_iter().map(|(.., pool)| pool).collect()))
 }
 
 /// The pools that a new volume may use. Refuses it if only their disks make them too few.
@@ -182,7 +171,7 @@ impl Closeness {
         self.in_zone += usize::from(site.domain[0] == other.domain[0]);
         self.in_rack += usize::from(site.domain == other.domain);
         let space = site.pool.space;
-        let has_room = space.used_bytes < space.capacity_bytes / 100 * MOVE_POOL_PERCENT_MAX;
+        let has_room = space.used_bytes < space.share(MOVE_POOL_PERCENT_MAX);
         let is_partner = has_room && partners.contains(&site.pool.id);
         let has_enough = site.has_enough_partners || other.has_enough_partners;
         self.excess_partners += usize::from(has_enough && !is_partner);
@@ -202,7 +191,7 @@ pub fn excess_partners(state: &ClusterState, pool: PoolId, others: &[PoolId]) ->
 /// Chooses a pool for one more replica of a volume, by the same ranking. `None` if the volume has
 /// all its replicas, or no other node has a suitable pool. For a clone, only the pools of its base
 /// are suitable.
-pub fn choose_further(state: &ClusterState, volume: &Volume) -> Option<(NodeId, PoolId)> {
+pub fn choose_further(state: &ClusterState, volume: &Volume) -> Option<PoolId> {
     let part = &volume.part;
     // An open change may bring what the volume lacks.
     let is_enough = |change: &Change| count(part.replicas_after().len()) >= change.replica_count;
@@ -217,8 +206,7 @@ pub fn choose_further(state: &ClusterState, volume: &Volume) -> Option<(NodeId, 
     };
     let nodes = candidates(state, suits).remove(&group_of(state, part.shard))?;
     let free = nodes.into_iter().filter(|(node, _)| !has_one(node));
-    let (.., node, pool) = free.flat_map(|(_, ranks)| ranks).min()?;
-    Some((node, pool))
+    free.flat_map(|(_, ranks)| ranks).min().map(|(.., pool)| pool)
 }
 
 /// Whether a pool's disk and its node's duty allow a new replica of `volume`.

@@ -27,14 +27,10 @@ fn is_forfeit(state: &ClusterState, volume: &Volume, host: &str) -> bool {
 
 /// Refuses a host the lease of its replay copy, unless it has one of the source.
 pub(crate) fn check(state: &ClusterState, id: VolumeId, host: &str) -> Result<(), Error> {
-    match state.volume(id).filter(|volume| volume.is_live() && is_forfeit(state, volume, host)) {
-        Some(copy) => Err(LeaseError::ReplaySourceNotLeased {
-            name: copy.name.clone(),
-            host: host.to_owned(),
-        }
-        .into()),
-        None => Ok(()),
-    }
+    let copy =
+        state.volume(id).filter(|volume| volume.is_live() && is_forfeit(state, volume, host));
+    let Some(copy) = copy else { return Ok(()) };
+    Err(LeaseError::ReplaySourceNotLeased { name: copy.name.clone(), host: host.to_owned() }.into())
 }
 
 /// Ends the leases that depend on the `ended` ones of a volume.
@@ -44,6 +40,14 @@ pub(crate) fn note_ended(state: &mut ClusterState, id: VolumeId, ended: &[Lease]
             end_if_forfeit(state, copy.id, host);
         }
     }
+}
+
+/// Ends all leases of a volume, and those that depend on them.
+pub(crate) fn end_all_leases(state: &mut ClusterState, id: VolumeId) {
+    let volume = &mut state.volumes[&id];
+    volume.lease_revision += u64::from(!volume.leases.is_empty());
+    let ended = std::mem::take(&mut volume.leases);
+    note_ended(state, id, &ended);
 }
 
 /// Ends the leases that outlived their source's below the level that ties them.

@@ -22,8 +22,6 @@ pub fn check_repeat(
     made_by: Option<Id>,
     asked: Option<Id>,
 ) -> Result<(), Error> {
-    match asked.is_none() || asked == made_by {
-        true => Ok(()),
-        false => Err(SnapshotError::MadeByEarlierRequest { kind, name: name.to_owned() }.into()),
-    }
+    (asked.is_none() || asked == made_by)
+        .ok_or_else(|| SnapshotError::MadeByEarlierRequest { kind, name: name.to_owned() }.into())
 }

@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::limits::REVOCATIONS_MAX;
 pub use crate::model::security::*;
 use crate::model::{ClusterState, Node};
-use crate::stored::{Form, StateProblem, Stored};
+use crate::stored::{StateProblem, Stored, form};
 
 #[derive(Clone, Debug, PartialEq, Eq, Stored)]
 #[stored(within = 46)]
@@ -73,17 +73,9 @@ impl Apply for RuleChange {
 /// Stores a number even if it is 0, and refuses a record without the number.
 struct AlwaysPresent;
 
-impl Form<u64> for AlwaysPresent {
-    type Record = Option<u64>;
-
-    fn store(number: &u64) -> Option<u64> {
-        Some(*number)
-    }
-
-    fn load(record: Option<u64>) -> Result<u64, StateProblem> {
-        record.ok_or(StateProblem::UnknownNumber)
-    }
-}
+form!(AlwaysPresent: u64 => Option<u64>, |number| Some(*number), |record| {
+    record.ok_or(StateProblem::UnknownNumber)
+});
 
 /// The nodes that the others refuse, whatever their certificates.
 pub fn revoked_nodes(state: &ClusterState) -> impl Iterator<Item = &Node> {

@@ -4,7 +4,6 @@
 //! once every volume's leader has confirmed its cut: guarantee **one-cut**. From then on its
 //! members are ordinary snapshots, and it goes with the last of them.
 
-use ballast_block::limits::NAME_BYTES_MAX;
 use ballast_block::{Feature, Level, NodeId, VolumeId};
 use ballast_derive::Coded;
 use prost::Message;
@@ -16,7 +15,7 @@ use crate::limits::GROUP_VOLUMES_MAX;
 pub use crate::model::snapshot_groups::*;
 use crate::model::{
     AsId, ClusterState, Id, Listing, Seen, Snapshot, SnapshotPhase, Volume, check_snapshot_name,
-    is_name,
+    fitted_name, is_name, numbered,
 };
 use crate::stored::{Stored, stored_as};
 
@@ -222,13 +221,8 @@ fn confirm(state: &mut ClusterState, command: Confirm) -> Result<bool, Error> {
 /// `GROUP-VOLUME`. If that won't do, the start of the member's id takes the place of its end.
 fn member_name(state: &ClusterState, group: &str, member: &Snapshot) -> String {
     let (plain, id) = (format!("{group}-{}", state.volumes[&member.volume].name), member.id);
-    let start = &id.to_string()[..8];
-    let ends =
-        [start.to_owned()].into_iter().chain((2_u64..).map(|number| format!("{start}-{number}")));
-    let others = ends.map(|end| {
-        let room = NAME_BYTES_MAX - end.len() - 1;
-        format!("{}-{end}", &plain[..plain.len().min(room)])
-    });
+    let id_start = format!("-{}", &id.to_string()[..8]);
+    let others = numbered(&id_start).map(|end| fitted_name(&plain, &end));
     state.free_snapshot_name([plain.clone()].into_iter().chain(others).filter(|name| is_name(name)))
 }
 

@@ -9,11 +9,9 @@ use std::collections::BTreeSet;
 use ballast_block::{Feature, Level, NodeId, PoolId, VolumeId};
 use ballast_derive::Coded;
 
-use super::{Apply, Effect};
+use super::{Apply, Effect, set};
 use crate::error::Error;
-use crate::model::{
-    ClusterState, Maintenance, Node, NodeError, PoolState, Volume, VolumeError, domains,
-};
+use crate::model::{ClusterState, Maintenance, Node, NodeError, PoolState, Volume, domains};
 use crate::stored::Stored;
 
 #[derive(Clone, Debug, PartialEq, Eq, Stored)]
@@ -75,18 +73,13 @@ impl Apply for StopCommand {
                 grant(state, &nodes, seen_revision, until_ms, lasts_ms)?
             }
             Self::End { node, until_ms } => {
-                let record = state.nodes.get_mut(&node);
-                record
-                    .and_then(|node| {
-                        node.maintenance.take_if(|maintenance| maintenance.until_ms == until_ms)
-                    })
-                    .is_some()
+                let node =
+                    state.nodes.get_mut(&node).filter(|node| node.is_granted_until(until_ms));
+                node.and_then(|node| node.maintenance.take()).is_some()
             }
             Self::Returned { pool, incarnation } => note_return(state, pool, incarnation).is_some(),
             Self::ChooseLeader { volume, node } => {
-                let record =
-                    state.volumes.get_mut(&volume).ok_or(VolumeError::UnknownVolume { volume })?;
-                std::mem::replace(&mut record.chosen_leader, node) != node
+                set(&mut state.volume_mut(volume)?.chosen_leader, node)
             }
         }))
     }
@@ -94,9 +87,7 @@ impl Apply for StopCommand {
 
 /// The leader that an administrator has chosen, while it has a replica.
 pub fn chosen_leader(state: &ClusterState, volume: &Volume) -> Option<NodeId> {
-    volume
-        .chosen_leader
-        .filter(|&id| state.replicas_of(volume.part.group_id).any(|replica| replica.node == id))
+    volume.chosen_leader.filter(|&id| state.has_replica_on(&volume.part, id))
 }
 
 /// Whether a host of the node's name has a lease of the volume.
@@ -142,20 +133,14 @@ fn grant(
     lasts_ms: u64,
 ) -> Result<bool, Error> {
     check_domain(state, nodes)?;
-    let has_it = |id| {
-        state.nodes[id]
-            .maintenance
-            .as_ref()
-            .is_some_and(|maintenance| maintenance.until_ms == until_ms)
-    };
-    if nodes.iter().all(has_it) {
+    if nodes.iter().all(|id| state.nodes[id].is_granted_until(until_ms)) {
         return Ok(false);
     }
     if seen_revision < state.weakened_at {
         return Err(StopError::StopOutdated.into());
     }
     for id in nodes {
-        let pools = state.pools_on(*id).filter(|pool| pool.state != PoolState::Lost);
+        let pools = state.pools_on(*id).filter(|pool| !pool.is_lost());
         let awaited = pools
             .filter(|pool| !state.is_emptied(pool))
             .map(|pool| (pool.shard, pool.incarnation))
@@ -169,7 +154,7 @@ fn grant(
 
 /// Has grants refused that were checked before the command that is being applied.
 pub(crate) fn outdate_checks(state: &mut ClusterState) {
-    if state.level.has(ballast_block::Feature::Upkeep) {
+    if state.level.has(Feature::Upkeep) {
         state.weakened_at = state.revision + 1;
     }
 }

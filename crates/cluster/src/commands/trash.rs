@@ -8,8 +8,8 @@ use ballast_block::limits::KEEP_DELETED_SECONDS_MAX;
 use ballast_block::{Feature, Level, VolumeId};
 use ballast_derive::Coded;
 
-use super::backups::standby::{self, switching};
-use super::{Apply, Effect};
+use super::backups::standby;
+use super::{Apply, Effect, set};
 use crate::error::Error;
 use crate::model::{ClusterState, Trashed, Volume, VolumePhase, check_volume_name};
 use crate::stored::Stored;
@@ -54,9 +54,7 @@ impl Apply for TrashCommand {
 
     fn apply(self, state: &mut ClusterState) -> Result<Effect, Error> {
         Ok(Effect::done(match self {
-            Self::KeepAll(seconds) => {
-                std::mem::replace(&mut state.keep_deleted_seconds, seconds) != seconds
-            }
+            Self::KeepAll(seconds) => set(&mut state.keep_deleted_seconds, seconds),
             Self::Restore { volume, deleted_at, name } => {
                 return restore(state, volume, deleted_at, name);
             }
@@ -157,7 +155,7 @@ fn restore(
             let created_at_ms = volume.created_at_ms;
             standby::guard(state, id, created_at_ms);
             // A promotion's rollback may have ended in the trash.
-            switching::after_rollback(state, id, created_at_ms);
+            standby::after_rollback(state, id, created_at_ms);
             Ok(Effect::volume(&state.volumes[&id], true))
         }
     }

@@ -11,12 +11,12 @@ use ballast_derive::Coded;
 use super::backups::{restores, standby};
 pub use super::creation::CreateVolume;
 pub use super::placement::PlacementError;
-use super::{Apply, Effect, Reply, replay, trash};
+use super::{Apply, Effect, Reply, replay, set, trash};
 use crate::error::Error;
 pub use crate::model::volumes::*;
 use crate::model::{
-    ClusterState, Duty, LeaseError, Leased, Motive, Node, Pool, PoolState, ReplicaError,
-    SnapshotError, clones_of, source_of,
+    ClusterState, Duty, Leased, Motive, Node, Pool, ReplicaError, SnapshotError, clones_of,
+    source_of,
 };
 use crate::stored::Stored;
 
@@ -111,8 +111,7 @@ impl ClusterState {
             let (name, size_bytes, asked_bytes) = (volume.name.clone(), volume.size_bytes, size);
             return Err(VolumeCommandError::ShrinkRefused { name, size_bytes, asked_bytes }.into());
         }
-        let changed = size != volume.size_bytes;
-        volume.size_bytes = size;
+        let changed = set(&mut volume.size_bytes, size);
         Ok(Effect::volume(volume, changed))
     }
 
@@ -124,11 +123,7 @@ impl ClusterState {
         let Some(volume) = self.volumes.get(&id).filter(|volume| volume.is_live()) else {
             return Ok(Effect::done(false));
         };
-        if let Some(lease) = volume.leases.first() {
-            let (name, host) = (volume.name.clone(), lease.host.clone());
-            let asked = Leased::Delete;
-            return Err(LeaseError::VolumeLeased { name, host, mode: lease.mode, asked }.into());
-        }
+        volume.check_no_lease(Leased::Delete)?;
         if volume.is_needed() && !self.level.has(Feature::Clones) {
             return Err(SnapshotError::VolumeHasSnapshots { volume: volume.name.clone() }.into());
         }
@@ -155,14 +150,12 @@ impl ClusterState {
         volume.rewrites.abandon();
         volume.snapshot_revision += 1;
         // Only a volume that a recovery has brought back can have leases here.
-        volume.lease_revision += u64::from(!volume.leases.is_empty());
-        let ended = std::mem::take(&mut volume.leases);
-        replay::note_ended(self, id, &ended);
+        replay::end_all_leases(self, id);
         self.remove_if_unneeded(id);
     }
 }
 
-pub(crate) fn modify(state: &mut ClusterState, command: ModifyVolume) -> Result<Effect, Error> {
+fn modify(state: &mut ClusterState, command: ModifyVolume) -> Result<Effect, Error> {
     let ModifyVolume { volume: id, seen_revision, to } = command;
     let before = state.usable(id)?;
     let mut after = before.clone();
@@ -210,11 +203,9 @@ fn check_goal(state: &ClusterState, before: &Volume, after: &Volume) -> Result<(
         return Err(ReplicaError::CloneHasMoreReplicas { volume, count: wanted, clone, has }.into());
     }
     let can_hold = |node: &&Node| {
-        let has_one = |pool: &Pool| {
-            state.members_of(after.part.group_id).any(|replica| replica.pool == pool.id)
-        };
+        let has_one = |pool: &Pool| state.has_member_in(&after.part, pool.id);
         let is_open = |pool: &Pool| node.duty == Duty::Serving && !pool.disk.is_leaving();
-        let mut pools = state.pools_on(node.id).filter(|pool| pool.state != PoolState::Lost);
+        let mut pools = state.pools_on(node.id).filter(|pool| !pool.is_lost());
         pools.any(|pool| pool.disk.is_of(disks) && (has_one(pool) || is_open(pool)))
     };
     match state.nodes().filter(can_hold).count() as u32 {

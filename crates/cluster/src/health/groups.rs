@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ballast_block::{GroupId, NodeId, NodeShard, PoolId, ShardId};
 
-use super::{NodeReportV1, Observation, ReplicaReportV1, Role, StallV1, of_group};
+use super::{NodeReportV1, Observation, ReplicaKeyV1, ReplicaReportV1, Role, StallV1, of_group};
 use crate::model::{Node, Replica, ReplicaState, Volume, VolumePhase};
 
 /// A volume's state by its replicas alone, for guards and the planner. The health that users see
@@ -128,11 +128,7 @@ impl Observation {
 
     /// Whether replicas of a volume or of its base answer, and none has the key.
     pub fn is_locked(&self, volume: &Volume) -> bool {
-        let base = volume.held().filter(|_| volume.can_be_flattened());
-        if base
-            .and_then(|id| self.state.snapshot(id))
-            .is_some_and(|(source, _)| self.is_locked(source))
-        {
+        if self.state.base_of_head(volume).is_some_and(|(source, _)| self.is_locked(source)) {
             return true;
         }
         let mut reports =
@@ -198,10 +194,21 @@ impl Observation {
         })
     }
 
+    /// Bytes that each replica of a volume holds, with its snapshots.
+    pub fn held_bytes(&self, volume: &Volume) -> Option<u64> {
+        let report = self.measured_by(volume)?;
+        Some(report.used_bytes? + report.history_bytes)
+    }
+
+    /// What a replica says of its keys, if it answers and has any.
+    pub fn key_report(&self, replica: &Replica) -> Option<&ReplicaKeyV1> {
+        self.report(replica)?.key.as_ref()
+    }
+
     /// What a group's replicas wait for, if any does.
     pub fn doubt(&self, group_id: GroupId) -> Option<Doubt> {
         let mut doubt = Doubt::default();
-        for (place, report) in self.with_doubts() {
+        for (place, report) in self.by_place() {
             for found in report.doubts.iter().filter(|doubt| doubt.group_id == group_id.0) {
                 doubt.damaged.insert(place.node);
                 doubt.absent.extend(found.absent.iter().copied().map(NodeId));
@@ -212,7 +219,7 @@ impl Observation {
 
     /// The shards that have such a replica.
     pub fn shards_in_doubt(&self) -> impl Iterator<Item = NodeShard> {
-        self.with_doubts().map(|(place, _)| place)
+        self.by_place().filter(|(_, report)| !report.doubts.is_empty()).map(|(place, _)| place)
     }
 
     /// A node that a recovered group waits for, because it may have later data.
@@ -225,10 +232,6 @@ impl Observation {
     pub fn unloaded(&self) -> impl Iterator<Item = (NodeShard, GroupId)> {
         self.by_place()
             .flat_map(|(place, report)| report.unloaded.iter().map(move |id| (place, GroupId(*id))))
-    }
-
-    fn with_doubts(&self) -> impl Iterator<Item = (NodeShard, &NodeReportV1)> {
-        self.by_place().filter(|(_, report)| !report.doubts.is_empty())
     }
 
     fn by_place(&self) -> impl Iterator<Item = (NodeShard, &NodeReportV1)> {

@@ -9,14 +9,14 @@ use ballast_block::{GroupId, NodeId, PoolId, ReplicaId, ShardId};
 use ballast_derive::Coded;
 
 use super::Observation;
-use crate::model::{Part, Pool, PoolState, Volume, VolumePhase, handle};
+use crate::model::{Part, Pool, Volume, VolumePhase, handle};
 
 impl Observation {
     /// Checks that a pool may be abandoned, and returns its record. `force` accepts the loss of a
     /// majority. A pool that is lost already passes.
     pub fn check_abandon(&self, id: PoolId, force: bool) -> Result<&Pool, AbandonError> {
         let pool = self.state.pool(id).ok_or(AbandonError::NoPoolToAbandon(id))?;
-        if pool.state == PoolState::Lost {
+        if pool.is_lost() {
             return Ok(pool);
         }
         let (answering, needed) = self.answering_and_needed();
@@ -63,12 +63,8 @@ impl Observation {
                 continue;
             }
             if self.undecided_without(volume.part.group_id, node) * 2 <= all {
-                return Err(AbandonError::VolumeNeedsPool {
-                    pool,
-                    volume: handle(volume),
-                    left,
-                    all,
-                });
+                let volume = handle(volume);
+                return Err(AbandonError::VolumeNeedsPool { pool, volume, left, all });
             }
             not_known = Some(format!("volume {:?}", handle(volume)));
         }
@@ -96,8 +92,7 @@ impl Observation {
         let last =
             self.volumes_on(pool.id).find(|volume| self.in_sync_without(volume, pool.id) == 0);
         let Some(volume) = last.map(handle) else { return Ok(()) };
-        let node =
-            self.state.node(pool.node).map_or(pool.node.to_string(), |node| node.name.clone());
+        let node = self.state.node_name(pool.node);
         Err(AbandonError::PoolHasLastCopy { pool: pool.id, node, volume })
     }
 

@@ -38,8 +38,7 @@ impl Observation {
     pub fn needed_bytes(&self, pool: &Pool) -> u64 {
         let volumes =
             self.needed_on(pool).filter_map(|replica| self.state.volume_of_group(replica.group_id));
-        let counted = volumes.filter_map(|volume| self.measured_by(volume));
-        counted.map(|report| report.used_bytes.unwrap_or(0) + report.history_bytes).sum()
+        volumes.filter_map(|volume| self.held_bytes(volume)).sum()
     }
 
     /// Bytes that volumes can still take.
@@ -63,11 +62,9 @@ impl Observation {
 
     /// The live report for a pool. A shard's report describes its one serving pool.
     pub fn live_pool(&self, pool: &Pool) -> Option<&NodeReportV1> {
-        let serves = |other: &&Pool| other.state != PoolState::Lost;
-        let of_shard = self.state.pools_of(pool.node, pool.shard);
-        let only = of_shard.filter(serves).count() == 1;
-        self.shard_report(pool.place())
-            .filter(|report| only && serves(&pool) && !report.is_stand_in)
+        let serving = self.state.pools_of(pool.node, pool.shard).filter(|other| !other.is_lost());
+        let is_only = !pool.is_lost() && serving.count() == 1;
+        self.shard_report(pool.place()).filter(|report| is_only && !report.is_stand_in)
     }
 
     /// Whether a pool's writes take long, and several times as long as the median of the pools that

@@ -3,7 +3,7 @@
 use ballast_block::show::show_size;
 use ballast_derive::Coded;
 
-use crate::model::{ClusterState, PoolState, Volume, source_of};
+use crate::model::{ClusterState, Volume, with_sources};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[code(ResourceExhausted)]
@@ -31,8 +31,7 @@ impl Provisioning {
         let volumes = state.volumes().filter(|volume| volume.is_live());
         let provisioned =
             volumes.map(|volume| times(volume.size_bytes, provisioned_replicas(volume)));
-        let pools =
-            state.pools().filter(|pool| pool.state != PoolState::Lost && !state.is_emptied(pool));
+        let pools = state.pools().filter(|pool| !pool.is_lost() && !state.is_emptied(pool));
         Self {
             provisioned: provisioned.fold(0, u64::saturating_add),
             capacity: pools.map(|pool| pool.space.capacity_bytes).fold(0, u64::saturating_add),
@@ -86,7 +85,7 @@ pub fn check_replicas(
     volume: &Volume,
     count: u32,
 ) -> Result<(), Overcommitted> {
-    let chain = std::iter::successors(Some(volume), |volume| source_of(state, volume));
+    let chain = with_sources(state, volume);
     let more = |volume: &Volume| {
         times(volume.size_bytes, count.saturating_sub(provisioned_replicas(volume)))
     };
@@ -101,8 +100,5 @@ fn check(state: &ClusterState, percent: Option<u64>, more: u64) -> Result<(), Ov
     let Some(percent) = percent else { return Ok(()) };
     let now = Provisioning::of(state);
     let then = Provisioning { provisioned: now.provisioned.saturating_add(more), ..now };
-    match then.is_beyond(percent) {
-        false => Ok(()),
-        true => Err(Overcommitted { then, percent }),
-    }
+    (!then.is_beyond(percent)).ok_or(Overcommitted { then, percent })
 }

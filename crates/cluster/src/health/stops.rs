@@ -69,8 +69,7 @@ impl Observation {
         let ready = self.state.volumes().filter(|volume| volume.phase == VolumePhase::Ready);
         let of_volumes = ready.map(|volume| {
             let member = |replica: &Replica| {
-                let key = self.report(replica).and_then(|report| report.key.as_ref());
-                let has_key = key.is_none_or(|key| !key.is_missing);
+                let has_key = self.key_report(replica).is_none_or(|key| !key.is_missing);
                 (replica.node, has_key && self.is_good_when_it_votes(&volume.part, replica))
             };
             let changes = volume.part.change().filter(|_| volume.part.changes.cancelled.is_none());

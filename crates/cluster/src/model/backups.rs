@@ -9,7 +9,7 @@ use prost::{Enumeration, Message};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
-use super::{SnapshotContent, Volume, VolumePhase, is_name};
+use super::{FRAME_BYTES, SnapshotContent, Volume, VolumePhase, is_name};
 use crate::error::Error;
 use crate::limits::{
     JOB_POOL_PERCENT_MAX, JOB_TEXT_BYTES_MAX, KEEP_MAX, REPOSITORIES_MAX, SCHEDULE_NAME_BYTES_MAX,
@@ -17,7 +17,7 @@ use crate::limits::{
     VOLUME_SCHEDULES_MAX,
 };
 use crate::shared::{Shared, SharedMap};
-use crate::stored::{Form, Record, StateProblem, Stored, encoded_len, stored_as};
+use crate::stored::{Record, StateProblem, Stored, encoded_len, form, stored_as};
 
 const PREFIX: &str = "backup:";
 
@@ -75,41 +75,15 @@ pub(crate) struct AsId;
 
 macro_rules! as_id {
     ($($type:ident),*) => {$(
-        impl Form<$type> for AsId {
-            type Record = Id;
+        form!(AsId: $type => Id, |id| id.0.into(), |id| Ok($type(id.uuid())));
 
-            fn store(id: &$type) -> Id {
-                id.0.into()
-            }
+        form!(AsId: Option<$type> => Option<Id>, |id| id.map(|id| id.0.into()), |id| {
+            Ok(id.map(|id| $type(id.uuid())))
+        });
 
-            fn load(id: Id) -> Result<$type, StateProblem> {
-                Ok($type(id.uuid()))
-            }
-        }
-
-        impl Form<Option<$type>> for AsId {
-            type Record = Option<Id>;
-
-            fn store(id: &Option<$type>) -> Option<Id> {
-                id.map(|id| id.0.into())
-            }
-
-            fn load(id: Option<Id>) -> Result<Option<$type>, StateProblem> {
-                Ok(id.map(|id| $type(id.uuid())))
-            }
-        }
-
-        impl Form<Vec<$type>> for AsId {
-            type Record = Vec<Id>;
-
-            fn store(ids: &Vec<$type>) -> Vec<Id> {
-                ids.iter().map(|id| id.0.into()).collect()
-            }
-
-            fn load(ids: Vec<Id>) -> Result<Vec<$type>, StateProblem> {
-                Ok(ids.into_iter().map(|id| $type(id.uuid())).collect())
-            }
-        }
+        form!(AsId: Vec<$type> => Vec<Id>, |ids| ids.iter().map(|id| id.0.into()).collect(), |ids| {
+            Ok(ids.into_iter().map(|id| $type(id.uuid())).collect())
+        });
     )*};
 }
 
@@ -477,6 +451,20 @@ impl Job {
         (&self.repository, self.series) == (&series.repository, series.id)
     }
 
+    /// Whether both jobs are for one series.
+    pub fn is_beside(&self, other: &Self) -> bool {
+        (&self.repository, self.series) == (&other.repository, other.series)
+    }
+
+    /// The key of its series among [`Backups::orphans`].
+    pub(crate) fn orphan_key(&self) -> (String, Id) {
+        (self.repository.clone(), self.series)
+    }
+
+    pub fn backup(&self) -> Option<&BackupWork> {
+        if let Work::Backup(work) = &self.work { Some(work) } else { None }
+    }
+
     pub fn restore(&self) -> Option<&RestoreWork> {
         if let Work::Restore(work) = &self.work { Some(work) } else { None }
     }
@@ -519,6 +507,11 @@ impl Job {
             Work::Follow(work) => work.base.map(|base| base.snapshot),
             Work::Edit(_) | Work::Check(_) | Work::Promote => None,
         }
+    }
+
+    /// See [`RestoreWork::is_in_doubt`].
+    pub fn is_in_doubt(&self) -> bool {
+        self.restore().is_some_and(|restore| restore.is_in_doubt)
     }
 
     /// Whether it is the job of the worker that took it under `epoch`.
@@ -590,16 +583,26 @@ impl Backups {
 
     /// Whether the job is for a series that no volume adds to any more.
     pub fn is_for_orphan(&self, job: &Job) -> bool {
-        self.orphans.get(&(job.repository.clone(), job.series)).is_some()
+        self.orphans.get(&job.orphan_key()).is_some()
     }
 
     pub fn schedules(&self) -> &BTreeMap<String, Schedule> {
         &self.schedules
     }
 
+    /// The schedules that make snapshots, and no backups.
+    pub fn snapshot_schedules(&self) -> impl Iterator<Item = &Schedule> {
+        self.schedules.values().filter(|schedule| schedule.repository.is_none())
+    }
+
     /// The jobs that have not ended, oldest first.
     pub fn open(&self) -> impl Iterator<Item = &Job> {
         self.open.values()
+    }
+
+    /// The open backups that a schedule has asked for.
+    pub(crate) fn open_of(&self, schedule: &str) -> impl Iterator<Item = &Job> {
+        self.open().filter(move |job| job.backup().is_some_and(|work| work.schedule == schedule))
     }
 
     /// The last jobs that have ended, in that order, and then the open ones.
@@ -616,8 +619,6 @@ impl Backups {
     }
 
     pub(crate) fn length_at_most(&self) -> usize {
-        /// Tags and lengths around one record.
-        const FRAME_BYTES: usize = 8;
         let names = self.repositories.keys().map(|name| name.len() + 4 * FRAME_BYTES);
         let jobs = self.jobs().map(encoded_len);
         let jobs = jobs.chain(self.named.values().map(encoded_len));
@@ -902,10 +903,8 @@ pub struct FollowWork {
 }
 
 pub fn check_schedule_name(name: &str) -> Result<(), Error> {
-    match is_name(name) && name.len() <= SCHEDULE_NAME_BYTES_MAX {
-        true => Ok(()),
-        false => Err(BackupError::ScheduleNameInvalid(shortened(name)).into()),
-    }
+    (is_name(name) && name.len() <= SCHEDULE_NAME_BYTES_MAX)
+        .ok_or_else(|| BackupError::ScheduleNameInvalid(shortened(name)).into())
 }
 
 /// Checks the schedules that a volume is to have. They need not exist yet.

@@ -114,7 +114,7 @@ impl ClusterState {
         Ok(())
     }
 
-    pub(crate) fn check_snapshots(&self) -> Result<(), StateProblem> {
+    fn check_snapshots(&self) -> Result<(), StateProblem> {
         let (holds, jobs) = (self.holds(), self.read_by_jobs());
         let (mut all, mut listed) = (0, 0);
         for (volume, snapshot) in self.snapshots() {
@@ -202,7 +202,7 @@ fn has_sound_snapshots(volume: &Volume) -> bool {
 }
 
 /// Whether each group has members that fit it, and each member its group.
-pub(crate) fn check_snapshot_groups(state: &ClusterState) -> Result<(), StateProblem> {
+fn check_snapshot_groups(state: &ClusterState) -> Result<(), StateProblem> {
     let mut members = 0;
     for group in state.snapshot_groups.all() {
         let (count, listing) = match group.name.is_empty() {
@@ -221,8 +221,8 @@ pub(crate) fn check_snapshot_groups(state: &ClusterState) -> Result<(), StatePro
 }
 
 /// Whether each restoring volume has its job, and each such job its volume.
-pub(crate) fn check_jobs(state: &ClusterState) -> Result<(), StateProblem> {
-    let restoring = |volume: &Volume| Some((volume.backups.as_ref()?.restoring?, volume.id));
+fn check_jobs(state: &ClusterState) -> Result<(), StateProblem> {
+    let restoring = |volume: &Volume| Some((volume.restoring_job()?, volume.id));
     let of_volumes: BTreeSet<_> = state.volumes().filter_map(restoring).collect();
     let restores = state.backups.open().filter(|job| job.restore().is_some());
     let of_jobs = restores.map(|job| (job.number, job.volume.unwrap_or_default()));
@@ -232,7 +232,7 @@ pub(crate) fn check_jobs(state: &ClusterState) -> Result<(), StateProblem> {
 }
 
 /// Whether each standby has its series, and each of their jobs its standby.
-pub(crate) fn are_standbys_sound(state: &ClusterState) -> bool {
+fn are_standbys_sound(state: &ClusterState) -> bool {
     let has_standby = |job: &Job| {
         let volume = job.volume.and_then(|id| state.volume(id)).filter(|volume| volume.is_live());
         match &job.work {

@@ -6,11 +6,19 @@
 
 use ballast_block::{GroupId, NodeId, PoolId, ReplicaId};
 
-use super::{ClusterState, Part, Replica, ReplicaState, Stage, Volume};
+use super::{ClusterState, Part, Replica, Snapshot, Stage, Volume};
 
 /// The volume whose snapshot `clone` rests on or waits for.
 pub fn source_of<'a>(state: &'a ClusterState, clone: &Volume) -> Option<&'a Volume> {
     Some(state.snapshot(clone.held()?)?.0)
+}
+
+/// `volume`, and then its sources from the nearest on.
+pub fn with_sources<'a>(
+    state: &'a ClusterState,
+    volume: &'a Volume,
+) -> impl Iterator<Item = &'a Volume> {
+    std::iter::successors(Some(volume), |volume| source_of(state, volume))
 }
 
 /// The clones that rest directly on a snapshot of `source`, or wait for one.
@@ -25,14 +33,18 @@ pub fn clones_of<'a>(state: &'a ClusterState, source: &Volume) -> Vec<&'a Volume
 /// Whether a clone's replica reads from the replica `id` of `source`, or will.
 pub(crate) fn carries_clones(state: &ClusterState, source: &Volume, id: ReplicaId) -> bool {
     let pool = state.replicas[&id].pool;
-    let rests = |replica: &Replica| replica.pool == pool && replica.state.may_serve();
-    clones_of(state, source).iter().any(|clone| state.members_of(clone.part.group_id).any(rests))
+    clones_of(state, source).iter().any(|clone| may_serve_from(state, clone, pool))
+}
+
+fn may_serve_from(state: &ClusterState, volume: &Volume, pool: PoolId) -> bool {
+    state
+        .members_of(volume.part.group_id)
+        .any(|replica| replica.pool == pool && replica.state.may_serve())
 }
 
 /// Whether most of the replicas that count are not lost.
 pub fn has_majority(state: &ClusterState, part: &Part) -> bool {
-    let left =
-        state.replicas_of(part.group_id).filter(|replica| replica.state != ReplicaState::Lost);
+    let left = state.replicas_of(part.group_id).filter(|replica| !replica.is_lost());
     left.count() * 2 > part.replicas.len()
 }
 
@@ -88,12 +100,15 @@ pub(crate) fn width(source: &Volume) -> u32 {
 }
 
 impl ClusterState {
+    /// The snapshot that the head of a clone reads, with its volume.
+    pub fn base_of_head(&self, clone: &Volume) -> Option<(&Volume, &Snapshot)> {
+        self.snapshot(clone.held().filter(|_| clone.can_be_flattened())?)
+    }
+
     /// Whether a replica of `volume` on `pool` would find its base there, now or after a resync.
     /// True for a volume that needs none.
     pub(crate) fn has_base_on(&self, volume: &Volume, pool: PoolId) -> bool {
-        let Some(held) = volume.held() else { return true };
-        let Some((parent, _)) = self.snapshot(held) else { return false };
-        self.members_of(parent.part.group_id)
-            .any(|replica| replica.pool == pool && replica.state.may_serve())
+        volume.held().is_none()
+            || source_of(self, volume).is_some_and(|source| may_serve_from(self, source, pool))
     }
 }

@@ -8,9 +8,7 @@ use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
 use ballast_block::{Feature, Level, ShardId};
 use prost::Message;
 
-use super::{
-    ClusterState, NODE_ID_BYTES, Node, PoolSpace, PoolState, Snapshot, Volume, volume_bytes,
-};
+use super::{ClusterState, NODE_ID_BYTES, Node, PoolSpace, Snapshot, Volume, volume_bytes};
 use crate::limits::{LARGE_STATE_BYTES_MAX, STATE_OF_POOL_ONE_IN};
 use crate::stored::{StateProblem, Stored};
 
@@ -120,8 +118,7 @@ impl ClusterState {
 
     /// The length from which the state takes no more volumes or snapshots.
     pub fn length_limit(&self) -> usize {
-        let first =
-            self.pools().filter(|pool| pool.shard == ShardId(0) && pool.state != PoolState::Lost);
+        let first = self.pools().filter(|pool| pool.shard == ShardId(0) && !pool.is_lost());
         first.map(|pool| self.length_limit_on(pool.space)).min().unwrap_or(CLUSTER_STATE_BYTES_MAX)
     }
 

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use ballast_block::{KeyId, PoolId, VolumeId};
 use prost::Message;
 
-use crate::stored::{Keyed, Stored, entries, stored_as};
+use crate::stored::{Stored, entries, stored_as};
 
 /// The wrapping keys, by name.
 pub type Keys = BTreeMap<String, Key>;
@@ -41,14 +41,6 @@ pub struct Key {
     /// An administrator has shown a copy of it.
     #[stored(2, bool)]
     pub is_saved: bool,
-}
-
-impl Keyed for Key {
-    type Key = String;
-
-    fn key(&self) -> String {
-        self.id.name.clone()
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Stored)]

@@ -4,7 +4,7 @@ use ballast_derive::Coded;
 
 use super::{Volume, VolumePhase, is_host_name};
 use crate::limits::{LEASE_REASON_BYTES_MAX, READERS_MAX};
-use crate::stored::{StateProblem, Stored};
+use crate::stored::{Stored, stored_as};
 
 /// Which host may use a volume, and how.
 #[derive(Clone, Debug, PartialEq, Eq, Stored)]
@@ -53,25 +53,15 @@ impl LeaseOwner {
     }
 }
 
-impl Stored for LeaseOwner {
-    type Record = Option<String>;
-
-    fn store(&self) -> Option<String> {
-        match self {
-            Self::Unknown => None,
-            Self::Nobody => Some(String::new()),
-            Self::Admin(identity) => Some(identity.clone()),
-        }
-    }
-
-    fn load(record: Option<String>) -> Result<Self, StateProblem> {
-        Ok(match record {
-            None => Self::Unknown,
-            Some(identity) if identity.is_empty() => Self::Nobody,
-            Some(identity) => Self::Admin(identity),
-        })
-    }
-}
+stored_as!(LeaseOwner => Option<String>, |owner| match owner {
+    Self::Unknown => None,
+    Self::Nobody => Some(String::new()),
+    Self::Admin(identity) => Some(identity.clone()),
+}, |record| Ok(match record {
+    None => Self::Unknown,
+    Some(identity) if identity.is_empty() => Self::Nobody,
+    Some(identity) => Self::Admin(identity),
+}));
 
 /// A lease's access mode. Leases can coexist only if all are `Readers` or all are `Writers`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Stored)]

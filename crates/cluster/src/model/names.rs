@@ -20,6 +20,17 @@ fn is_dns_label(label: &str) -> bool {
         && !label.ends_with('-')
 }
 
+/// `start` and `end`, with as much of `start` as fits into a name.
+pub(crate) fn fitted_name(start: &str, end: &str) -> String {
+    format!("{}{end}", &start[..start.len().min(NAME_BYTES_MAX - end.len())])
+}
+
+/// `text`, and then `text-2`, `text-3` and so on without end.
+pub fn numbered(text: &str) -> impl Iterator<Item = String> {
+    let further = (2_u64..).map(move |number| format!("{text}-{number}"));
+    std::iter::once(text.to_owned()).chain(further)
+}
+
 /// Truncates a name, so that hostile input can't blow up an error message.
 pub(crate) fn shortened_name(name: &str) -> String {
     name.chars().take(NAME_BYTES_MAX + 1).collect()

@@ -4,12 +4,12 @@ use ballast_block::limits::PEER_ADDRESS_BYTES_MAX;
 use ballast_block::{NodeId, ReplicaId, ShardId};
 use ballast_derive::Coded;
 
-use super::{ClusterState, PoolState, Replica, ReplicaState, Volume, VolumePhase};
+use super::{ClusterState, Replica, ReplicaState, Volume, VolumePhase};
 use crate::error::Error;
 use crate::limits::{LABEL_BYTES_MAX, NODE_LABELS_MAX, NODE_NAME_BYTES_MAX};
-use crate::stored::{Form, Keyed, StateProblem, Stored};
+use crate::stored::{Stored, form};
 
-#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Node {
     #[stored(1, uint32)]
     pub id: NodeId,
@@ -53,38 +53,26 @@ impl Node {
         self.replacing && (first..=self.last_granted.unwrap_or(first)).contains(&member)
     }
 
+    /// Whether it is in the maintenance that is due to end then.
+    pub(crate) fn is_granted_until(&self, until_ms: u64) -> bool {
+        self.maintenance.as_ref().is_some_and(|maintenance| maintenance.until_ms == until_ms)
+    }
+
     pub fn cluster_member(&self) -> ReplicaId {
         self.member.unwrap_or(ReplicaId(u64::from(self.id.0)))
-    }
-}
-
-impl Keyed for Node {
-    type Key = NodeId;
-
-    fn key(&self) -> NodeId {
-        self.id
     }
 }
 
 /// Stores [`Node::votes`] inverted, because the nodes of older versions all vote.
 struct IsLearner;
 
-impl Form<bool> for IsLearner {
-    type Record = bool;
-
-    fn store(votes: &bool) -> bool {
-        !votes
-    }
-
-    fn load(is_learner: bool) -> Result<bool, StateProblem> {
-        Ok(!is_learner)
-    }
-}
+form!(IsLearner: bool => bool, |votes| !votes, |is_learner| Ok(!is_learner));
 
 /// A node's lifecycle state. Liveness is not replicated: each peer observes it for itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
 pub enum NodeState {
     /// Known by name, has never started with a pool.
+    #[default]
     #[stored(1)]
     Registered,
     /// Has started with a pool at least once.
@@ -119,7 +107,7 @@ pub fn is_leaving(state: &ClusterState, node: NodeId) -> bool {
 
 /// The node's member of the cluster group, if the cluster has accepted its pool and not lost it.
 pub fn member_of(state: &ClusterState, node: NodeId) -> Option<ReplicaId> {
-    let has_pool = state.pools_of(node, ShardId(0)).any(|pool| pool.state != PoolState::Lost);
+    let has_pool = state.has_serving_pool(node.first_shard());
     state.node(node).filter(|_| has_pool).map(Node::cluster_member)
 }
 
@@ -134,7 +122,7 @@ pub fn replicas_in_the_way(state: &ClusterState, node: NodeId) -> impl Iterator<
 /// move before it is ready.
 pub fn never_forms_without(state: &ClusterState, volume: &Volume, node: NodeId) -> bool {
     let others = state.replicas_of(volume.part.group_id).filter(|replica| replica.node != node);
-    let left = others.filter(|replica| replica.state != ReplicaState::Lost).count();
+    let left = others.filter(|replica| !replica.is_lost()).count();
     volume.phase == VolumePhase::Creating && left * 2 <= volume.part.replicas.len()
 }
 
@@ -158,10 +146,8 @@ pub fn in_maintenance(state: &ClusterState, node: NodeId) -> bool {
 }
 
 pub(crate) fn check_stays(state: &ClusterState, node: NodeId) -> Result<(), Error> {
-    match is_leaving(state, node) {
-        true => Err(NodeError::NodeLeaving { name: state.nodes[&node].name.clone() }.into()),
-        false => Ok(()),
-    }
+    (!is_leaving(state, node))
+        .ok_or_else(|| NodeError::NodeLeaving { name: state.node_name(node) }.into())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

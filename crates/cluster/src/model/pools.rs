@@ -13,7 +13,7 @@ use ballast_derive::Coded;
 
 use super::ClusterState;
 use crate::limits::NODE_POOLS_MAX;
-use crate::stored::{Keyed, Stored};
+use crate::stored::Stored;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
 pub struct Pool {
@@ -48,17 +48,13 @@ impl Pool {
         self.node.at(self.shard)
     }
 
+    pub fn is_lost(&self) -> bool {
+        self.state == PoolState::Lost
+    }
+
     /// The start that was accepted last.
     pub fn start(&self) -> PoolStart {
         PoolStart { boot_counter: self.boot_counter, incarnation: self.incarnation }
-    }
-}
-
-impl Keyed for Pool {
-    type Key = PoolId;
-
-    fn key(&self) -> PoolId {
-        self.id
     }
 }
 
@@ -76,6 +72,11 @@ pub struct PoolSpace {
 impl PoolSpace {
     pub fn free_bytes(&self) -> u64 {
         self.capacity_bytes.saturating_sub(self.used_bytes)
+    }
+
+    /// That many percent of the capacity, in bytes.
+    pub fn share(&self, percent: u64) -> u64 {
+        self.capacity_bytes / 100 * percent
     }
 
     /// Whether `now` differs enough from what was last reported to be worth a replicated command:
@@ -162,7 +163,7 @@ pub enum Condition {
 
 /// Whether a shard's pool is slow or failing, so that others should lead.
 pub fn is_troubled(state: &ClusterState, NodeShard { node, shard }: NodeShard) -> bool {
-    state.pools_of(node, shard).any(|pool| pool.state != PoolState::Lost && !pool.disk.is_sound())
+    state.pools_of(node, shard).any(|pool| !pool.is_lost() && !pool.disk.is_sound())
 }
 
 /// How many more replicas a pool can take.

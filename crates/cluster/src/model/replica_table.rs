@@ -9,7 +9,7 @@ use ballast_block::{GroupId, PoolId, ReplicaId};
 
 use super::{Replica, ReplicaState};
 use crate::shared::{Shared, SharedMap};
-use crate::stored::{Record, StateProblem, Stored, load_distinct};
+use crate::stored::{Record, Stored, load_distinct, stored_as};
 
 /// It reads like a map. A replica counts until it is removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -113,19 +113,13 @@ impl ReplicaTable {
     }
 }
 
-impl Stored for ReplicaTable {
-    type Record = Vec<Record<Replica>>;
-
-    fn store(&self) -> Self::Record {
-        self.values().map(Replica::store).collect()
-    }
-
-    fn load(records: Self::Record) -> Result<Self, StateProblem> {
-        let mut table = Self::default();
-        load_distinct(records, |replica| table.insert(replica))?;
-        Ok(table)
-    }
-}
+stored_as!(ReplicaTable => Vec<Record<Replica>>, |table| {
+    table.values().map(Replica::store).collect()
+}, |records| {
+    let mut table = Self::default();
+    load_distinct(records, |replica| table.insert(replica))?;
+    Ok(table)
+});
 
 /// `pool` with each of the `others`, both ways round. A successor shares its predecessor's pool.
 fn pairs(pool: PoolId, others: &[PoolId]) -> impl Iterator<Item = (PoolId, PoolId)> {

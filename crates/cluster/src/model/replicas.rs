@@ -23,6 +23,12 @@ pub struct Replica {
     pub state: ReplicaState,
 }
 
+impl Replica {
+    pub fn is_lost(&self) -> bool {
+        self.state == ReplicaState::Lost
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
 pub enum ReplicaState {
     #[stored(1)]
@@ -49,7 +55,7 @@ impl ReplicaState {
 }
 
 /// The Raft group that replicates a volume, with the group's replicas.
-#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 #[stored(flatten)]
 pub struct Part {
     pub group_id: GroupId,
@@ -172,50 +178,43 @@ pub enum Stage {
     Cancelled,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored, thiserror::Error)]
 pub enum Cause {
     #[stored(1)]
+    #[error("an administrator asked for that")]
     Asked,
     /// A replica that it needs was lost with its pool.
     #[stored(2)]
+    #[error("a pool that it needed was lost")]
     PoolLost,
     /// The pool of a new replica has no space for it.
     #[stored(3)]
+    #[error("the new replica's pool had no space for it")]
     NoSpace,
     /// What made the planner begin it is over.
     #[stored(4)]
+    #[error("it was not needed any more")]
     NotNeeded,
     /// The planner has stopped waiting for the new replica's node.
     #[stored(5)]
+    #[error("the new replica's node did not answer")]
     Silent,
     /// It would have dropped replicas, and the cluster was recovered.
     #[stored(6)]
+    #[error("the cluster was recovered")]
     Recovered,
     /// The pool of a new replica could not create it.
     #[stored(7)]
+    #[error("the new replica's pool could not create it: see that node's log")]
     NotCreated,
     /// A replica could not be read, or the replicas differ: see [`Changes::problem`].
     #[stored(8)]
+    #[error("the replicas could not be verified")]
     NotVerified,
     /// The volume needed a repair while it was being verified.
     #[stored(9)]
+    #[error("the volume needed a repair first")]
     Repair,
-}
-
-impl std::fmt::Display for Cause {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Cause::Asked => "an administrator asked for that",
-            Cause::PoolLost => "a pool that it needed was lost",
-            Cause::NoSpace => "the new replica's pool had no space for it",
-            Cause::NotNeeded => "it was not needed any more",
-            Cause::Silent => "the new replica's node did not answer",
-            Cause::Recovered => "the cluster was recovered",
-            Cause::NotCreated => "the new replica's pool could not create it: see that node's log",
-            Cause::NotVerified => "the replicas could not be verified",
-            Cause::Repair => "the volume needed a repair first",
-        })
-    }
 }
 
 impl Changes {
@@ -230,11 +229,16 @@ impl Changes {
 
 impl Part {
     pub fn is_verifying(&self) -> bool {
-        self.change().is_some_and(|change| change.stage == Stage::Verifying)
+        self.stage() == Some(Stage::Verifying)
     }
 
     pub fn change(&self) -> Option<&Change> {
         self.changes.open.as_deref()
+    }
+
+    /// That of the open change.
+    pub fn stage(&self) -> Option<Stage> {
+        self.change().map(|change| change.stage)
     }
 
     pub fn joining(&self) -> &[ReplicaId] {
@@ -251,7 +255,7 @@ impl Part {
     /// Whether the cluster can't tell who votes: the replicas before the open change, those after
     /// it, or both.
     pub fn is_switching(&self) -> bool {
-        self.change().is_some_and(|change| change.stage == Stage::Switching)
+        self.stage() == Some(Stage::Switching)
     }
 
     /// The replicas that count once the open change is done.

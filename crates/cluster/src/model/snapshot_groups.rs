@@ -55,6 +55,10 @@ impl SnapshotGroups {
         self.pending.values()
     }
 
+    pub fn is_pending(&self, id: Id) -> bool {
+        self.pending.get(&id).is_some()
+    }
+
     /// One group, also a pending one.
     pub fn get(&self, id: Id) -> Option<&SnapshotGroup> {
         self.pending.get(&id).or_else(|| self.listed_with(id))

@@ -8,29 +8,21 @@ use super::{Id, Volume, class_in_words, exact, is_name, shortened_name};
 use crate::error::Error;
 use crate::limits::{SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX};
 use crate::shared::SharedMap;
-use crate::stored::{Form, Record, StateProblem, Stored, load_distinct};
+use crate::stored::{Record, StateProblem, Stored, form, load_distinct, stored_as};
 
 /// The form of the state's volumes and of a volume's snapshots: `store` leaves them out, and only
 /// [`crate::ClusterState::encode`] adds them. So a reply does not grow with the number of
 /// snapshots, and the state's length is known without a look at any snapshot.
 pub(crate) struct AddedByEncode;
 
-impl Form<Snapshots> for AddedByEncode {
-    type Record = Vec<Record<Snapshot>>;
-
-    fn store(_: &Snapshots) -> Self::Record {
-        Vec::new()
-    }
-
-    fn load(records: Self::Record) -> Result<Snapshots, StateProblem> {
-        let mut snapshots = Snapshots::default();
-        load_distinct(records, |snapshot| snapshots.put(snapshot))?;
-        Ok(snapshots)
-    }
-}
+form!(AddedByEncode: Snapshots => Vec<Record<Snapshot>>, |_| Vec::new(), |records| {
+    let mut snapshots = Snapshots::default();
+    load_distinct(records, |snapshot| snapshots.put(snapshot))?;
+    Ok(snapshots)
+});
 
 /// A snapshot. Its data belongs to its volume's group.
-#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Snapshot {
     /// Its id. Never used again.
     #[stored(1, bytes)]
@@ -121,22 +113,10 @@ impl Snapshot {
         Self {
             id,
             volume: volume.id,
-            name: String::new(),
-            phase: SnapshotPhase::Cutting,
-            listing: Listing::Hidden,
             created_at_ms,
             size_bytes: volume.size_bytes,
-            sequence: Sequence(0),
-            content: SnapshotContent::Blank,
-            data_bytes: 0,
-            clones: 0,
-            jobs: 0,
-            schedule: String::new(),
-            group: None,
-            leases: Vec::new(),
             revision: volume.snapshot_revision + 1,
-            released_at: 0,
-            request: None,
+            ..Self::default()
         }
     }
 
@@ -165,9 +145,10 @@ impl Snapshot {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
 pub enum SnapshotPhase {
     /// Asked for; its volume's group has not reported the cut yet.
+    #[default]
     #[stored(1)]
     Cutting,
     /// It is cut, and never changes.
@@ -182,12 +163,13 @@ pub enum SnapshotPhase {
 }
 
 /// Whether users see a snapshot. One that they don't see stays only while it is needed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
 pub enum Listing {
     /// It has a name, and stays until it is deleted.
     #[stored(1)]
     Listed,
     /// It was taken to clone a volume or to back it up, or its group is pending.
+    #[default]
     #[stored(2)]
     Hidden,
     /// Its user has deleted it, and its name is free.
@@ -214,22 +196,13 @@ pub(crate) struct ContentRecord {
     fs_type: Option<String>,
 }
 
-impl Stored for SnapshotContent {
-    type Record = Option<ContentRecord>;
-
-    fn store(&self) -> Self::Record {
-        match self {
-            Self::Blank => None,
-            Self::Raw => Some(ContentRecord { fs_type: None }),
-            Self::Filesystem(fs_type) => Some(ContentRecord { fs_type: Some(fs_type.clone()) }),
-        }
-    }
-
-    fn load(record: Self::Record) -> Result<Self, StateProblem> {
-        Ok(record
-            .map_or(Self::Blank, |content| content.fs_type.map_or(Self::Raw, Self::Filesystem)))
-    }
-}
+stored_as!(SnapshotContent => Option<ContentRecord>, |content| match content {
+    Self::Blank => None,
+    Self::Raw => Some(ContentRecord { fs_type: None }),
+    Self::Filesystem(fs_type) => Some(ContentRecord { fs_type: Some(fs_type.clone()) }),
+}, |record| {
+    Ok(record.map_or(Self::Blank, |content| content.fs_type.map_or(Self::Raw, Self::Filesystem)))
+});
 
 /// A host's right to read a snapshot. It keeps the snapshot from being deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Stored)]
@@ -267,7 +240,7 @@ impl Snapshots {
 
     /// All of them, by id.
     pub fn iter(&self) -> impl Iterator<Item = &Snapshot> {
-        self.all.iter().map(|(_, snapshot)| snapshot)
+        self.all.values()
     }
 
     /// All of them, in the order of their cuts.
@@ -354,23 +327,13 @@ pub(crate) struct SourceRecord {
     is_volume: bool,
 }
 
-impl Stored for Source {
-    type Record = SourceRecord;
-
-    fn store(&self) -> SourceRecord {
-        match self {
-            Self::Snapshot(id) => SourceRecord { id: id.store(), is_volume: false },
-            Self::Volume(id) => SourceRecord { id: id.store(), is_volume: true },
-        }
-    }
-
-    fn load(SourceRecord { id, is_volume }: SourceRecord) -> Result<Self, StateProblem> {
-        match is_volume {
-            true => VolumeId::load(id).map(Self::Volume),
-            false => SnapshotId::load(id).map(Self::Snapshot),
-        }
-    }
-}
+stored_as!(Source => SourceRecord, |source| match source {
+    Self::Snapshot(id) => SourceRecord { id: id.store(), is_volume: false },
+    Self::Volume(id) => SourceRecord { id: id.store(), is_volume: true },
+}, |SourceRecord { id, is_volume }| match is_volume {
+    true => VolumeId::load(id).map(Self::Volume),
+    false => SnapshotId::load(id).map(Self::Snapshot),
+});
 
 /// What a clone's replicas begin with.
 #[derive(Clone, Debug, PartialEq, Eq)]

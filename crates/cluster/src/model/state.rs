@@ -6,13 +6,13 @@ use ballast_block::{
 };
 
 use super::{
-    AddedByEncode, Backups, Erasures, Keys, Lease, Node, Notices, Part, Pool, PoolState, Replica,
-    ReplicaTable, Rules, SKIPPED, Snapshot, SnapshotError, SnapshotGroups, SnapshotPhase, Volume,
-    VolumeError, check_phase,
+    AddedByEncode, Backups, Erasures, Job, Key, Keys, Lease, Node, Notices, Part, Pool, PoolState,
+    Replica, ReplicaTable, Rules, SKIPPED, Snapshot, SnapshotError, SnapshotGroups, SnapshotPhase,
+    Volume, VolumeBackups, VolumeError, check_phase,
 };
 use crate::error::Error;
 use crate::shared::{Shared, SharedMap};
-use crate::stored::{ByKey, StateProblem, Stored, distinct};
+use crate::stored::{Record, StateProblem, Stored, distinct, form, load_distinct};
 
 /// Volume groups are numbered from 1: 0 is the cluster group.
 pub(crate) const FIRST_GROUP: u64 = 1;
@@ -80,6 +80,25 @@ pub struct ClusterState {
     #[stored(skip)]
     pub(crate) snapshot_names: SharedMap<String, SnapshotId>,
 }
+
+/// Stores a map as the list of its values, each of which contains its key.
+struct ByKey;
+
+macro_rules! by_key {
+    ($key:ty, $type:ty, |$value:ident| $key_of:expr) => {
+        form!(ByKey: Shared<BTreeMap<$key, $type>> => Vec<Record<$type>>, |map| {
+            map.values().map(Stored::store).collect()
+        }, |records| {
+            let mut map = BTreeMap::new();
+            load_distinct(records, |$value: $type| map.insert($key_of, $value))?;
+            Ok(Shared::new(map))
+        });
+    };
+}
+
+by_key!(NodeId, Node, |node| node.id);
+by_key!(PoolId, Pool, |pool| pool.id);
+by_key!(String, Key, |key| key.id.name.clone());
 
 impl ClusterState {
     /// The state before the first command. All nodes must start with the same id.
@@ -183,6 +202,11 @@ impl ClusterState {
         self.nodes.get(&node)
     }
 
+    /// The node's name, or its id if it is not registered.
+    pub fn node_name(&self, node: NodeId) -> String {
+        self.node(node).map_or_else(|| node.to_string(), |node| node.name.clone())
+    }
+
     /// The node of that name, or of that number (`2` or `node-2`) if no node has that name.
     pub fn find_node(&self, name_or_id: &str) -> Option<&Node> {
         let by_name = self.nodes.values().find(|node| node.name == name_or_id);
@@ -203,6 +227,19 @@ impl ClusterState {
     /// All volumes, also deleted ones and those being deleted, by id.
     pub fn volumes(&self) -> impl Iterator<Item = &Volume> {
         self.volumes.values()
+    }
+
+    /// The ids of those of [`Self::volumes`] that are `such`.
+    pub fn volume_ids(&self, such: impl Fn(&Volume) -> bool) -> Vec<VolumeId> {
+        self.volumes().filter(|volume| such(volume)).map(|volume| volume.id).collect()
+    }
+
+    pub(crate) fn volume_mut(&mut self, volume: VolumeId) -> Result<&mut Volume, Error> {
+        Ok(self.volumes.get_mut(&volume).ok_or(VolumeError::UnknownVolume { volume })?)
+    }
+
+    pub(crate) fn backups_mut(&mut self, volume: VolumeId) -> Option<&mut VolumeBackups> {
+        self.volumes.get_mut(&volume)?.backups.as_deref_mut()
     }
 
     /// One volume, also a deleted one or one being deleted.
@@ -267,6 +304,16 @@ impl ClusterState {
         ids.map(|id| &self.replicas[&id])
     }
 
+    /// Whether one of the replicas that count is on `node`.
+    pub fn has_replica_on(&self, part: &Part, node: NodeId) -> bool {
+        self.replicas_of(part.group_id).any(|replica| replica.node == node)
+    }
+
+    /// Whether one of [`Self::members_of`] the group is in `pool`.
+    pub fn has_member_in(&self, part: &Part, pool: PoolId) -> bool {
+        self.members_of(part.group_id).any(|replica| replica.pool == pool)
+    }
+
     /// The pools of the replicas that count.
     pub fn pools_under(&self, part: &Part) -> impl Iterator<Item = &Pool> {
         self.replicas_of(part.group_id).map(|replica| &self.pools[&replica.pool])
@@ -315,7 +362,7 @@ impl ClusterState {
     }
 
     /// Builds the fields that are derived from the volumes.
-    pub(crate) fn with_indexes(mut self) -> Result<Self, StateProblem> {
+    fn with_indexes(mut self) -> Result<Self, StateProblem> {
         for volume in self.volumes.values() {
             if volume.is_live() {
                 distinct(self.names.insert(volume.name.clone(), volume.id))?;
@@ -340,6 +387,12 @@ impl ClusterState {
         volume.leases.iter().filter(is_older).cloned().collect()
     }
 
+    /// Issues an id for a replica or a member of the cluster group.
+    pub(crate) fn new_replica_id(&mut self) -> ReplicaId {
+        self.next_replica += 1;
+        ReplicaId(self.next_replica - 1)
+    }
+
     /// Whether `id` was ever issued to a replica or a cluster group member, as far as this copy
     /// knows.
     pub fn has_given_out(&self, id: ReplicaId) -> bool {
@@ -357,6 +410,11 @@ impl ClusterState {
         self.pools_on(node).filter(move |pool| pool.shard == shard)
     }
 
+    /// Whether the shard has a pool that is not lost.
+    pub fn has_serving_pool(&self, NodeShard { node, shard }: NodeShard) -> bool {
+        self.pools_of(node, shard).any(|pool| !pool.is_lost())
+    }
+
     /// Whether a pool is retired, and has nothing left that the cluster needs.
     pub fn is_emptied(&self, pool: &Pool) -> bool {
         pool.disk.is_retired && pool.shard != ShardId(0) && self.replica_count_of(pool.id) == 0
@@ -372,6 +430,11 @@ impl ClusterState {
     pub fn snapshot(&self, id: SnapshotId) -> Option<(&Volume, &Snapshot)> {
         let volume = self.volume(*self.snapshot_volumes.get(&id)?)?;
         Some((volume, volume.snapshots.get(id)?))
+    }
+
+    /// The record of [`Job::snapshot`].
+    pub fn snapshot_of(&self, job: &Job) -> Option<(&Volume, &Snapshot)> {
+        self.snapshot(job.snapshot()?)
     }
 
     /// Whether the snapshot is asked for, and its volume's group has yet to report it.

@@ -10,15 +10,15 @@ use ballast_derive::Coded;
 use prost::Message;
 
 use super::{
-    AddedByEncode, Ancestry, BackupError, Base, Changes, Encryption, Flatten, Lease, LeaseOwner,
-    Part, Rewrites, Series, Snapshot, SnapshotError, SnapshotPhase, Snapshots, Standby, Start,
-    VolumeBackups, is_name, shortened_name,
+    AddedByEncode, Ancestry, BackupError, Base, Changes, Encryption, Flatten, Lease, LeaseError,
+    LeaseOwner, Leased, Part, Rewrites, Series, Snapshot, SnapshotError, SnapshotPhase, Snapshots,
+    Standby, Start, VolumeBackups, is_name, shortened_name,
 };
 use crate::error::Error;
 use crate::limits::CLAIM_BYTES_MAX;
 use crate::shared::SharedMap;
 use crate::stored::{
-    Form, Record, StateProblem, Stored, ZeroIsNone, encoded_len, load_distinct, stored_as,
+    Form, Record, StateProblem, Stored, ZeroIsNone, encoded_len, form, load_distinct, stored_as,
 };
 
 pub(crate) const NODE_ID_BYTES: usize = 8;
@@ -47,7 +47,7 @@ const ENCRYPTION_BYTES: usize = 96;
 /// issued some. Far more than fit in the moments that the surviving copy lacks.
 pub(crate) const SKIPPED: u64 = 1 << 20;
 
-#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 #[stored(after_store = Volume::shorten, after_load = Volume::complete)]
 pub struct Volume {
     /// Its id; NVMe NQN and NGUID derive from it.
@@ -126,43 +126,6 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// A volume that is being created, with the default of every setting.
-    pub(crate) fn new(
-        id: VolumeId,
-        name: String,
-        size_bytes: u64,
-        part: Part,
-        replica_count: u32,
-    ) -> Self {
-        Self {
-            id,
-            name,
-            size_bytes,
-            founded_bytes: size_bytes,
-            part,
-            replica_count,
-            created_at_ms: 0,
-            phase: VolumePhase::Creating,
-            leases: Vec::new(),
-            last_epoch: None,
-            lease_revision: 0,
-            snapshots: Snapshots::default(),
-            snapshot_revision: 0,
-            headless: false,
-            ancestry: None,
-            rewrites: Rewrites::default(),
-            chosen_leader: None,
-            chosen_nodes: Vec::new(),
-            disks: None,
-            encryption: None,
-            profile: Profile::default(),
-            goal: Goal::default(),
-            modified_at: 0,
-            trashed: None,
-            backups: None,
-        }
-    }
-
     /// Leaves out the size at creation if the volume has not grown.
     fn shorten(mut record: Record<Self>) -> Record<Self> {
         if record.founded_bytes == record.size_bytes {
@@ -271,6 +234,16 @@ impl Volume {
         self.leases.iter().find(|lease| lease.epoch == epoch)
     }
 
+    /// The name of its wrapping key, if it is to be encrypted.
+    pub fn key(&self) -> Option<&str> {
+        Some(&self.encryption.as_ref()?.key)
+    }
+
+    /// See [`Encryption::asked`].
+    pub fn key_asked(&self) -> Option<u64> {
+        Some(self.encryption.as_ref()?.asked)
+    }
+
     /// What each of its hosts may do, unless that is unlimited.
     pub fn limits(&self) -> Option<Limits> {
         self.profile.attributes.limits(self.size_bytes)
@@ -308,9 +281,13 @@ impl Volume {
         self.founding_base().is_some() && self.rewrites.flattened.is_none()
     }
 
-    /// Whether a job still fills it from a backup.
+    /// The job that still fills it from a backup.
+    pub fn restoring_job(&self) -> Option<u64> {
+        self.backups.as_ref()?.restoring
+    }
+
     pub fn is_restoring(&self) -> bool {
-        self.backups.as_ref().is_some_and(|backups| backups.restoring.is_some())
+        self.restoring_job().is_some()
     }
 
     pub fn series(&self) -> &[Series] {
@@ -352,14 +329,17 @@ impl Volume {
         snapshot.filter(|snapshot| snapshot.is_readable() && snapshot.sequence > Sequence(0))
     }
 
+    /// Refuses what is `asked` while a host has a lease.
+    pub(crate) fn check_no_lease(&self, asked: Leased) -> Result<(), Error> {
+        let Some(lease) = self.leases.first() else { return Ok(()) };
+        let (name, host, mode) = (self.name.clone(), lease.host.clone(), lease.mode);
+        Err(LeaseError::VolumeLeased { name, host, mode, asked }.into())
+    }
+
     /// Refuses while a job fills it.
     pub(crate) fn check_not_restoring(&self) -> Result<(), Error> {
-        match self.backups.as_ref().and_then(|backups| backups.restoring) {
-            Some(job) => {
-                Err(BackupError::VolumeRestoring { volume: self.name.clone(), job }.into())
-            }
-            None => Ok(()),
-        }
+        let Some(job) = self.restoring_job() else { return Ok(()) };
+        Err(BackupError::VolumeRestoring { volume: self.name.clone(), job }.into())
     }
 
     /// Refuses a standby, and a demoted volume.
@@ -367,10 +347,6 @@ impl Volume {
         let Some(Standby { is_demoted, .. }) = self.standby() else { return Ok(()) };
         Err(BackupError::VolumeIsStandby { volume: self.name.clone(), is_demoted: *is_demoted }
             .into())
-    }
-
-    pub(crate) fn check_not_following(&self) -> Result<(), Error> {
-        self.following().map_or(Ok(()), |_| self.check_no_standby())
     }
 
     /// Refuses while the volume holds a mixture of two moments.
@@ -388,9 +364,10 @@ impl Volume {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
 pub enum VolumePhase {
     /// Placed; its Raft group is not formed yet.
+    #[default]
     #[stored(1)]
     Creating,
     /// Its Raft group was formed: it can be used.
@@ -416,19 +393,11 @@ pub(crate) fn level_of_settings(
     used.map(|(_, feature)| feature.since()).fold(Level::FIRST, Level::max)
 }
 
-impl Form<SharedMap<VolumeId, Volume>> for AddedByEncode {
-    type Record = Vec<Record<Volume>>;
-
-    fn store(_: &SharedMap<VolumeId, Volume>) -> Self::Record {
-        Vec::new()
-    }
-
-    fn load(records: Self::Record) -> Result<SharedMap<VolumeId, Volume>, StateProblem> {
-        let mut volumes = SharedMap::default();
-        load_distinct(records, |volume: Volume| volumes.insert(volume.id, volume))?;
-        Ok(volumes)
-    }
-}
+form!(AddedByEncode: SharedMap<VolumeId, Volume> => Vec<Record<Volume>>, |_| Vec::new(), |records| {
+    let mut volumes = SharedMap::default();
+    load_distinct(records, |volume: Volume| volumes.insert(volume.id, volume))?;
+    Ok(volumes)
+});
 
 pub(crate) fn volume_bytes(volume: &Volume) -> usize {
     let leases = volume.leases.iter().map(lease_bytes);
@@ -538,17 +507,10 @@ impl Form<AttributeChanges> for ZeroResets {
     }
 }
 
-impl Form<Option<Option<DiskClass>>> for ZeroResets {
-    type Record = Option<i32>;
-
-    fn store(disks: &Option<Option<DiskClass>>) -> Self::Record {
-        disks.as_ref().map(ZeroIsNone::store)
-    }
-
-    fn load(record: Self::Record) -> Result<Option<Option<DiskClass>>, StateProblem> {
-        record.map(ZeroIsNone::load).transpose()
-    }
-}
+form!(ZeroResets: Option<Option<DiskClass>> => Option<i32>,
+    |disks| disks.as_ref().map(ZeroIsNone::store),
+    |record| record.map(ZeroIsNone::load).transpose()
+);
 
 stored_as!(Attributes => BTreeMap<i32, u64>, |all| ZeroResets::store(&all.changes()), |record| {
     Ok(Self::from(&ZeroResets::load(record)?))

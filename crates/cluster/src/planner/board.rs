@@ -125,9 +125,7 @@ impl<'a> Board<'a> {
             has_last_copy: false,
             is_not_created: false,
         });
-        let bytes = seen
-            .measured_by(own)
-            .map_or(0, |report| report.used_bytes.unwrap_or(0) + report.history_bytes);
+        let bytes = seen.held_bytes(own).unwrap_or(0);
         (tree.bytes, tree.replicas) = (tree.bytes + bytes, tree.replicas + 1);
         tree.has_diverged |= has_diverged;
         tree.is_not_created |= own.phase == VolumePhase::Ready
@@ -223,7 +221,7 @@ impl<'a> Board<'a> {
             let used = load.bytes.max(reported + load.coming_bytes);
             !nodes.contains(&pool.node)
                 && !places.contains(&pool.place())
-                && used + tree.bytes <= pool.space.capacity_bytes / 100 * MOVE_POOL_PERCENT_MAX
+                && used + tree.bytes <= pool.space.share(MOVE_POOL_PERCENT_MAX)
                 && load.replicas + tree.replicas <= pool.disk.replicas_max()
                 && offers_base(state, tree.volume, pool.id)
                 && pool.disk.is_of(tree.volume.disks)

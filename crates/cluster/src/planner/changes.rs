@@ -6,7 +6,7 @@ use ballast_block::{GroupId, NodeId, NodeShard, PoolId, ReplicaId, ShardId};
 
 use crate::commands::placement::{self, Rank};
 use crate::commands::replicas::checks::{
-    check_begin, check_is_changeable, check_pool, check_room, fitting, name_of, no_place,
+    check_begin, check_is_changeable, check_pool, check_room, fitting, no_place,
 };
 use crate::commands::replicas::{Step, verifies_reductions};
 use crate::error::Error;
@@ -75,10 +75,7 @@ impl Observed {
         let good = seen.counted(volume).filter(|replica| seen.is_good(replica));
         let mut in_sync: Vec<NodeId> = good.map(|replica| replica.node).collect();
         in_sync.sort_by_key(rank);
-        let held = |volume: &Volume| {
-            let report = seen.measured_by(volume)?;
-            Some((volume.part.group_id, report.used_bytes? + report.history_bytes))
-        };
+        let held = |volume: &Volume| Some((volume.part.group_id, seen.held_bytes(volume)?));
         let has_clones = volume.snapshots.iter().any(|snapshot| snapshot.clones > 0);
         let others = seen.state.volumes().take_while(|_| has_clones);
         let bytes = others.chain([volume]).filter_map(held).collect();
@@ -110,7 +107,7 @@ pub fn plan(
             state.replicas_of(volume.part.group_id).filter(|replica| replica.node == node);
         let found =
             there.find(|replica| shard.is_none_or(|shard| state.place_of(replica).shard == shard));
-        let (volume, node) = (volume.name.clone(), name_of(state, node));
+        let (volume, node) = (volume.name.clone(), state.node_name(node));
         found.ok_or(ReplicaError::NoReplicaOnNode { volume, node })
     };
     let bytes = observed.bytes_of(match wish {
@@ -176,7 +173,7 @@ fn check_clones_can_follow(
             && let Err(obstacle) =
                 check_room(state, &state.pools[&stays.pool], observed.bytes_of(coming))
         {
-            let (volume, node) = (volume.name.clone(), name_of(state, stays.node));
+            let (volume, node) = (volume.name.clone(), state.node_name(stays.node));
             return Err(ReplicaError::NoRoomForClones { volume, node, obstacle }.into());
         }
     }

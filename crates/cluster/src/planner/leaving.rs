@@ -10,8 +10,8 @@ use super::board::{Board, Tree};
 use super::{Hold, Turn, goals};
 use crate::commands::replicas::{Step, check_cancel, is_goal_withdrawn};
 use crate::model::{
-    Cause, ClusterState, Condition, Duty, Motive, Node, Part, PoolState, Replica, ReplicaState,
-    Stage, Volume, domains, in_maintenance,
+    Cause, ClusterState, Condition, Duty, Motive, Node, Part, PoolState, Replica, Stage, Volume,
+    domains, in_maintenance,
 };
 
 pub(super) fn open_changes(board: &mut Board<'_>) {
@@ -30,7 +30,7 @@ fn duty(state: &ClusterState, replica: &Replica) -> Duty {
     let pool = &state.pools[&replica.pool];
     match state.nodes[&replica.node].duty {
         Duty::Leaving => Duty::Leaving,
-        _ if pool.disk.is_leaving() && pool.state != PoolState::Lost => Duty::Draining,
+        _ if pool.disk.is_leaving() && !pool.is_lost() => Duty::Draining,
         duty => duty,
     }
 }
@@ -47,9 +47,7 @@ fn why_cancel(board: &Board<'_>, volume: &Volume) -> Option<Cause> {
         // Without the leader's word, a silence may be the planner's own fault.
         let has_leader = board.seen.leader(volume.part.group_id).is_some();
         let needs_repair = |replica: &Replica| {
-            replica.state == ReplicaState::Lost
-                || board.is_not_created(replica)
-                || has_leader && is_silent(replica)
+            replica.is_lost() || board.is_not_created(replica) || has_leader && is_silent(replica)
         };
         return board.seen.counted(volume).any(needs_repair).then_some(Cause::Repair);
     }
@@ -65,9 +63,8 @@ fn why_cancel(board: &Board<'_>, volume: &Volume) -> Option<Cause> {
     let stays = |replica: &Replica| matches!(duty(state, replica), Duty::Serving | Duty::Cordoned);
     // Without the leader's word, the fault may be the planner's own.
     board.seen.leader(volume.part.group_id)?;
-    let is_gone = |replica: &Replica| {
-        replica.id != old.id && (replica.state == ReplicaState::Lost || is_silent(replica))
-    };
+    let is_gone =
+        |replica: &Replica| replica.id != old.id && (replica.is_lost() || is_silent(replica));
     let is_sound = |replica| {
         board.seen.is_good(replica)
             && !is_second_on_node(board, volume, replica)

@@ -7,13 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::{NodeId, PoolId, SnapshotId, VolumeId};
 
-use super::standby::{self, following, switching};
-use super::{named, orphans, restores};
+use super::{named, orphans, restores, standby};
 use crate::error::Error;
 use crate::limits::{JOB_POOL_PERCENT_MAX, SERIES_JOBS_MAX};
 use crate::model::{
     BackupError, BackupWork, CheckWork, ClusterState, Edit, End, Found, Holder, Id, Job, Last,
-    Outcome, Pool, PoolState, Progress, Series, Snapshot, Together, Volume, Work, shortened,
+    Outcome, Pool, Progress, Series, Snapshot, Together, Volume, Work, shortened,
 };
 use crate::stored::Stored;
 
@@ -149,8 +148,7 @@ pub(super) fn ask(state: &mut ClusterState, ask: Ask) -> Result<bool, Error> {
         job = of_volume(job, volume);
         job.series = if begins_anew { job.id } else { job.series };
     }
-    let is_beside =
-        |other: &&Job| (&other.repository, other.series) == (&job.repository, job.series);
+    let is_beside = |other: &&Job| other.is_beside(&job);
     if state.backups.open().filter(is_beside).count() >= SERIES_JOBS_MAX {
         return Err(BackupError::TooManyJobs { name: job.name }.into());
     }
@@ -216,7 +214,7 @@ pub(crate) fn check_room(
 fn is_too_full(pool: &Pool) -> bool {
     let percent = u128::from(pool.space.used_bytes) * 100;
     let most = u128::from(pool.space.capacity_bytes) * u128::from(JOB_POOL_PERCENT_MAX);
-    pool.state != PoolState::Lost && percent >= most
+    !pool.is_lost() && percent >= most
 }
 
 /// Opens a job, and returns its number.
@@ -229,7 +227,7 @@ pub(super) fn add(state: &mut ClusterState, job: Job) -> u64 {
             series.repository == job.repository && series.id != job.series
         });
         // A volume that had lost the record of its first series continues it.
-        state.backups.orphans.remove(&(job.repository.clone(), job.series));
+        state.backups.orphans.remove(&job.orphan_key());
         let volume = &mut state.volumes[&volume];
         let all = &mut volume.backups.get_or_insert_default().series;
         if !all.iter().any(|series| job.is_for(series)) {
@@ -292,13 +290,10 @@ fn bounded(progress: Progress) -> Progress {
 pub(super) fn finish(state: &mut ClusterState, mut finish: Finish) -> Result<bool, Error> {
     let is_meant = |job: &&Job| finish.epoch.is_none_or(|epoch| job.is_held_under(epoch));
     let Some(job) = state.backups.open.get(&finish.job).filter(is_meant) else { return Ok(false) };
-    if finish.end.outcome == Outcome::Cancelled
-        && job.restore().is_some_and(|restore| restore.is_in_doubt)
-    {
+    if finish.end.outcome == Outcome::Cancelled && job.is_in_doubt() {
         return Err(BackupError::JobInDoubt { job: job.number }.into());
     }
-    following::judge(state, job, &mut finish);
-    switching::judge(state, job, &mut finish);
+    standby::judge(state, job, &mut finish);
     end(state, finish);
     Ok(true)
 }
@@ -330,8 +325,8 @@ pub(super) fn end(state: &mut ClusterState, finish: Finish) {
     named::note_end(state, &job);
     match &job.work {
         Work::Restore(_) => restores::end(state, &job),
-        Work::Follow(work) => following::end(state, &job, work),
-        Work::Promote => switching::end(state, &job),
+        Work::Follow(work) => standby::end_update(state, &job, work),
+        Work::Promote => standby::end_promotion(state, &job),
         Work::Backup(_) | Work::Edit(_) | Work::Check(_) => {
             if let Some(series) = series_of(state, job.volume, &job) {
                 note_end(series, &job, &finish);
@@ -340,14 +335,14 @@ pub(super) fn end(state: &mut ClusterState, finish: Finish) {
         }
     }
     if finish.is_series_over {
-        state.backups.orphans.remove(&(job.repository.clone(), job.series));
+        state.backups.orphans.remove(&job.orphan_key());
     }
     if let Some(work) = finish.check.filter(|_| job.fills()) {
         restores::have_checked(state, &job, work);
     }
     count_for_group(state, &job);
     // Last: the entry that deletes the snapshot must find that the series needs its bookmark.
-    if let Some((_, snapshot)) = job.snapshot().and_then(|id| state.snapshot(id)) {
+    if let Some((_, snapshot)) = state.snapshot_of(&job) {
         state.keep_if_needed(Snapshot { jobs: snapshot.jobs - 1, ..snapshot.clone() });
     }
     if let Work::Edit(work) = &mut job.work {
@@ -365,7 +360,7 @@ pub(super) fn series_of<'a>(
     volume: Option<VolumeId>,
     job: &Job,
 ) -> Option<&'a mut Series> {
-    if let Some(orphan) = state.backups.orphans.get_mut(&(job.repository.clone(), job.series)) {
+    if let Some(orphan) = state.backups.orphans.get_mut(&job.orphan_key()) {
         return Some(&mut orphan.series);
     }
     let all = &mut state.volumes.get_mut(&volume?)?.backups.as_mut()?.series;
@@ -409,7 +404,7 @@ pub(crate) fn make_room(state: &mut ClusterState, pool: PoolId) -> bool {
         node.0
     );
     fail_all(state, &problem, |state, job| {
-        let held = job.snapshot().and_then(|id| state.snapshot(id));
+        let held = state.snapshot_of(job);
         let of_snapshot = held
             .filter(|(_, snapshot)| !snapshot.is_listed() && snapshot.clones == 0)
             .map(|held| held.0);
@@ -428,8 +423,7 @@ pub(crate) fn note_lost(state: &mut ClusterState, snapshot: SnapshotId) {
 /// there, so it is neither repeated nor undone.
 pub(crate) fn recover(state: &mut ClusterState, skipped: u64) {
     // That log may have made a standby's result its only whole snapshot, so failing must spare it.
-    for number in Vec::from_iter(state.backups.open.keys().copied()) {
-        let job = &mut state.backups.open[&number];
+    for job in state.backups.open.values_mut() {
         if let Work::Follow(work) = &mut job.work {
             work.result = None;
         }

@@ -26,7 +26,7 @@ use super::{Apply, Effect};
 use crate::error::Error;
 use crate::limits::REPOSITORIES_MAX;
 pub use crate::model::backups::*;
-use crate::model::{ClusterState, Volume, is_name};
+use crate::model::{ClusterState, is_name};
 use crate::stored::{StateProblem, Stored};
 
 #[derive(Clone, Debug, PartialEq, Eq, Stored)]
@@ -146,10 +146,9 @@ fn forget(state: &mut ClusterState, Repository { name, id }: &Repository) -> Res
         return Err(BackupError::RepositoryFollowed(volume.name.clone()).into());
     }
     jobs::fail_all(state, "its repository was forgotten", |_, job| job.repository == *name);
-    let has_one = |volume: &&Volume| volume.series_in(name).is_some();
-    for id in Vec::from_iter(state.volumes().filter(has_one).map(|volume| volume.id)) {
-        let backups = state.volumes.get_mut(&id).and_then(|volume| volume.backups.as_mut());
-        backups.expect("it was found").series.retain(|series| series.repository != *name);
+    for id in state.volume_ids(|volume| volume.series_in(name).is_some()) {
+        let backups = state.backups_mut(id).expect("it was found");
+        backups.series.retain(|series| series.repository != *name);
     }
     for key in Vec::from_iter(state.backups.orphans.keys().filter(|key| key.0 == *name).cloned()) {
         state.backups.orphans.remove(&key);

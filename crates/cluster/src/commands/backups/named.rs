@@ -9,8 +9,8 @@ use super::jobs;
 use super::jobs::{Ask, Finish};
 use crate::error::Error;
 use crate::model::{
-    BackupError, ClusterState, Edit, EditWork, Handle, Id, Job, NamedBackup, Outcome, Series,
-    Snapshot, Work, check_snapshot_name, shortened,
+    BackupError, ClusterState, Edit, EditWork, Handle, Id, Job, NamedBackup, Outcome, Series, Work,
+    check_snapshot_name, shortened,
 };
 use crate::stored::Stored;
 
@@ -29,12 +29,13 @@ impl NamedBackup {
     /// With what its job and its snapshot say, while those are there.
     pub fn now(&self, state: &ClusterState) -> Self {
         match state.backups.open.get(&self.job) {
-            Some(job) => self.with(job, job.snapshot().and_then(|id| Some(state.snapshot(id)?.1))),
+            Some(job) => self.with(state, job),
             None => self.clone(),
         }
     }
 
-    fn with(&self, job: &Job, snapshot: Option<&Snapshot>) -> Self {
+    fn with(&self, state: &ClusterState, job: &Job) -> Self {
+        let snapshot = state.snapshot_of(job).map(|(_, snapshot)| snapshot);
         Self {
             outcome: job.end.map(|end| end.outcome),
             problem: job.problem.clone(),
@@ -47,15 +48,13 @@ impl NamedBackup {
 
     /// Refuses unless a request for that volume and repository means this backup.
     pub fn check_same(&self, volume: VolumeId, repository: Id) -> Result<(), Error> {
-        match (self.volume, self.handle.repository) == (volume, repository) {
-            true => Ok(()),
-            false => Err(BackupError::BackupNameTaken(shortened(&self.name)).into()),
-        }
+        ((self.volume, self.handle.repository) == (volume, repository))
+            .ok_or_else(|| BackupError::BackupNameTaken(shortened(&self.name)).into())
     }
 }
 
 fn name_of(job: &Job) -> Option<&String> {
-    if let Work::Backup(work) = &job.work { work.name.as_ref() } else { None }
+    job.backup()?.name.as_ref()
 }
 
 /// Whether the job asks for a named backup that was asked for before.
@@ -80,7 +79,7 @@ pub(super) fn add(state: &mut ClusterState, number: u64) {
 
 pub(super) fn note_end(state: &mut ClusterState, job: &Job) {
     let Some(known) = name_of(job).and_then(|name| state.backups.named.get(name)) else { return };
-    let named = known.with(job, job.snapshot().and_then(|id| Some(state.snapshot(id)?.1)));
+    let named = known.with(state, job);
     state.backups.named.insert(named.name.clone(), named);
 }
 

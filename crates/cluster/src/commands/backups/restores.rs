@@ -5,16 +5,15 @@
 
 use ballast_block::{Epoch, Feature, Level, NodeId, VolumeId};
 
-use super::jobs;
 use super::jobs::Finish;
-use super::standby::following;
+use super::{jobs, standby};
 use crate::commands::creation::{CreateVolume, check_backup, check_create_volume};
 use crate::commands::{Apply, Effect, placement, requests};
 use crate::error::Error;
 use crate::limits::SNAPSHOT_POOL_PERCENT_MAX;
 use crate::model::{
     BackupError, CheckWork, ClusterState, Edit, FollowWork, Id, Job, Lease, LeaseMode, LeaseOwner,
-    Outcome, Profile, Replica, RestoreTest, RestoreWork, Series, Standby, Volume, VolumeBackups,
+    Outcome, Replica, RestoreTest, RestoreWork, Series, Standby, Volume, VolumeBackups,
     VolumePhase, Work, shortened,
 };
 use crate::stored::{StateProblem, Stored};
@@ -79,7 +78,7 @@ pub(crate) fn begin(state: &mut ClusterState, command: RestoreVolume) -> Result<
     let first = job.follow().cloned();
     if first.is_some() {
         // The standby keeps the record of the series from now on.
-        state.backups.orphans.remove(&(job.repository.clone(), job.series));
+        state.backups.orphans.remove(&job.orphan_key());
         let repository = job.repository.clone();
         backups.series.push(Series { repository, id: job.series, ..Series::default() });
         let repository = job.repository.clone();
@@ -90,7 +89,8 @@ pub(crate) fn begin(state: &mut ClusterState, command: RestoreVolume) -> Result<
     state.volumes[&id].backups = Some(Box::new(backups));
     if let Some(work) = first {
         let (base, begun, result) = Default::default();
-        following::add(state, id, job, FollowWork { is_first: true, base, begun, result, ..work });
+        let work = FollowWork { is_first: true, base, begun, result, ..work };
+        standby::add_update(state, id, job, work);
     }
     Ok(Effect::volume(&state.volumes[&id], true))
 }
@@ -105,8 +105,7 @@ pub fn check_request(volume: &Volume, request: Option<Id>) -> Result<(), Error> 
 /// Whether a worker may have a job that fills a volume.
 pub(super) fn can_begin(state: &ClusterState, job: &Job) -> bool {
     let volume = || state.volume(job.volume?);
-    job.restore().is_none_or(|restore| !restore.is_in_doubt)
-        && volume().is_some_and(|volume| volume.phase == VolumePhase::Ready)
+    !job.is_in_doubt() && volume().is_some_and(|volume| volume.phase == VolumePhase::Ready)
 }
 
 fn volume_of<'a>(state: &'a mut ClusterState, job: &Job) -> &'a mut Volume {
@@ -167,9 +166,7 @@ pub(super) fn end(state: &mut ClusterState, job: &Job) {
 /// found, and the next backup does not build on that.
 pub(super) fn have_checked(state: &mut ClusterState, restore: &Job, work: CheckWork) {
     let work = Work::Check(work);
-    let is_beside =
-        |job: &Job| (&job.repository, job.series) == (&restore.repository, restore.series);
-    if state.backups.open().any(|job| is_beside(job) && job.work == work) {
+    if state.backups.open().any(|job| job.is_beside(restore) && job.work == work) {
         return;
     }
     let owner =
@@ -183,8 +180,7 @@ pub(super) fn have_checked(state: &mut ClusterState, restore: &Job, work: CheckW
 
 /// Ends the restore of a volume that its user deletes, which removes it. `false` if it has none.
 pub(crate) fn cancel(state: &mut ClusterState, volume: VolumeId) -> Result<bool, Error> {
-    let Some(job) = state.volume(volume).and_then(|volume| volume.backups.as_ref()?.restoring)
-    else {
+    let Some(job) = state.volume(volume).and_then(Volume::restoring_job) else {
         return Ok(false);
     };
     jobs::finish(state, Finish::new(job, Outcome::Cancelled, None, "its volume was deleted"))
@@ -212,7 +208,7 @@ pub(super) fn test_if_due(state: &mut ClusterState, backup: &Job, absent: &[Node
 fn due_test(state: &ClusterState, backup: &Job) -> Option<(u64, Job)> {
     let (Work::Backup(work), end) = (&backup.work, backup.end?) else { return None };
     let period_ms = state.backups.schedules.get(&work.schedule)?.test_seconds? * 1000;
-    let (volume, snapshot) = state.snapshot(backup.snapshot()?)?;
+    let (volume, snapshot) = state.snapshot_of(backup)?;
     let last = volume.series_in(&backup.repository)?.test.as_ref();
     let at_ms = end.at_ms.filter(|_| end.outcome == Outcome::Done)?;
     let is_recent =
@@ -234,25 +230,21 @@ fn due_test(state: &ClusterState, backup: &Job) -> Option<(u64, Job)> {
 
 /// A volume of one replica, on a pool that it would not fill.
 fn scratch_for(state: &ClusterState, job: Job, absent: &[NodeId]) -> Result<RestoreVolume, Error> {
-    let (source, snapshot) = job.snapshot().and_then(|id| state.snapshot(id)).expect("it is held");
+    let (source, snapshot) = state.snapshot_of(&job).expect("it is held");
     let create = CreateVolume {
         volume: VolumeId(job.id.uuid()),
         name: format!("restore-test-{}", &job.id.uuid().simple().to_string()[..12]),
         size_bytes: snapshot.size_bytes,
         replicas: 1,
         created_at_ms: job.asked_ms,
-        preferred: Vec::new(),
         absent: absent.to_vec(),
-        disks: None,
-        key: source.encryption.as_ref().map(|encryption| encryption.key.clone()),
-        profile: Profile::default(),
+        key: source.key().map(str::to_owned),
+        ..CreateVolume::default()
     };
     check_create_volume(&create)?;
-    for (_, pool) in placement::choose(state, &create)?.1 {
+    for pool in placement::choose(state, &create)?.1 {
         let space = state.pools[&pool].space;
-        if space.used_bytes + snapshot.data_bytes
-            > space.capacity_bytes / 100 * SNAPSHOT_POOL_PERCENT_MAX
-        {
+        if space.used_bytes + snapshot.data_bytes > space.share(SNAPSHOT_POOL_PERCENT_MAX) {
             return Err(BackupError::NoRoomForRestoreTest { bytes: snapshot.data_bytes }.into());
         }
     }

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use ballast_block::limits::NAME_BYTES_MAX;
 use ballast_block::{NodeId, SnapshotId, VolumeId};
 
 use super::calendar::{self, Calendar};
@@ -14,7 +13,7 @@ use crate::error::Error;
 use crate::limits::{SCHEDULED_SNAPSHOTS_MAX, SCHEDULES_MAX};
 use crate::model::{
     AsId, BackupError, BackupWork, ClusterState, Id, Job, Listing, Schedule, Seen, Snapshot,
-    Volume, Work, check_schedule_name, check_schedule_names, shortened,
+    Volume, Work, check_schedule_name, check_schedule_names, fitted_name, numbered, shortened,
 };
 use crate::stored::Stored;
 
@@ -89,14 +88,13 @@ pub(super) fn set(state: &mut ClusterState, command: SetSchedule) -> Result<bool
         let names = volume.profile.schedules.iter().chain([&name]).cloned().collect();
         check_schedule_names(&volume.name, &names)?;
     }
-    for (id, joins) in
-        joining.iter().map(|id| (id, true)).chain(leaving.iter().map(|id| (id, false)))
-    {
-        let Some(volume) = state.volumes.get_mut(id) else { continue };
-        match joins {
-            true => volume.profile.schedules.insert(name.clone()),
-            false => volume.profile.schedules.remove(&name),
-        };
+    for id in &joining {
+        state.volumes[id].profile.schedules.insert(name.clone());
+    }
+    for id in &leaving {
+        if let Some(volume) = state.volumes.get_mut(id) {
+            volume.profile.schedules.remove(&name);
+        }
     }
     if let Some(mut together) = schedule.together.take() {
         let stays = |volume: &Volume| !schedule.is_for_all && schedule.is_for(volume);
@@ -117,8 +115,7 @@ pub(super) fn delete(state: &mut ClusterState, seen: &Seen) -> Result<bool, Erro
         }
         _ => {}
     }
-    let names_it = |volume: &&Volume| volume.profile.schedules.contains(&seen.name);
-    let members = Vec::from_iter(state.volumes().filter(names_it).map(|volume| volume.id));
+    let members = state.volume_ids(|volume| volume.profile.schedules.contains(&seen.name));
     for id in &members {
         state.volumes[id].profile.schedules.remove(&seen.name);
     }
@@ -135,9 +132,7 @@ pub(super) fn run(state: &mut ClusterState, run: &Run) -> bool {
     if run.at_ms.is_some() && schedule.together.is_some() {
         together::run(state, &mut schedule);
     } else if let Some(at_ms) = run.at_ms {
-        let volumes = Vec::from_iter(
-            state.volumes().filter(|volume| schedule.is_for(volume)).map(|volume| volume.id),
-        );
+        let volumes = state.volume_ids(|volume| schedule.is_for(volume));
         let problems = match &schedule.repository {
             _ if !run.no_room.is_empty() => vec![run.no_room.clone()],
             Some(repository) => ask_for_backups(state, (run, at_ms), repository, &volumes),
@@ -165,10 +160,8 @@ fn ask_for_backups(
         return vec![error.to_string()];
     }
     let work = BackupWork { schedule: run.schedule.name.clone(), ..BackupWork::default() };
-    let is_own =
-        |job: &&Job| matches!(&job.work, Work::Backup(other) if other.schedule == work.schedule);
     let busy =
-        BTreeSet::from_iter(state.backups.open().filter(is_own).filter_map(|job| job.volume));
+        BTreeSet::from_iter(state.backups.open_of(&work.schedule).filter_map(|job| job.volume));
     for volume in volumes.iter().filter(|id| !busy.contains(id)) {
         let (id, repository) = (run.random.derive(&volume.to_string()), repository.to_owned());
         let job = Job::new(id, repository, Work::Backup(work.clone()), asked_ms);
@@ -210,14 +203,8 @@ fn cut_snapshots(
 
 /// `SCHEDULE-VOLUME-YYYYMMDD-HHMM` in UTC, with as much of the volume's name as fits.
 fn snapshot_name(state: &ClusterState, schedule: &str, volume: &str, at_ms: u64) -> String {
-    let stamp = calendar::stamp(at_ms);
-    let ends =
-        [stamp.clone()].into_iter().chain((2_u64..).map(|number| format!("{stamp}-{number}")));
-    let names = ends.map(|end| {
-        let room = NAME_BYTES_MAX - schedule.len() - end.len() - 2;
-        format!("{schedule}-{}-{end}", &volume[..volume.len().min(room)])
-    });
-    state.free_snapshot_name(names)
+    let (start, stamp) = (format!("{schedule}-{volume}"), format!("-{}", calendar::stamp(at_ms)));
+    state.free_snapshot_name(numbered(&stamp).map(|end| fitted_name(&start, &end)))
 }
 
 /// The volume's snapshots that their schedules no longer keep. Only ready ones count.
@@ -234,9 +221,7 @@ pub fn expired(state: &ClusterState, volume: &Volume) -> Vec<SnapshotId> {
             expired.filter(|snapshot| snapshot.leases.is_empty()).map(|snapshot| snapshot.id),
         )
     };
-    let of_snapshots =
-        state.backups.schedules.values().filter(|schedule| schedule.repository.is_none());
-    of_snapshots.flat_map(of_schedule).collect()
+    state.backups.snapshot_schedules().flat_map(of_schedule).collect()
 }
 
 /// A volume that lacks a backup which a schedule should have made by now.

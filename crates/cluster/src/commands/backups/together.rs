@@ -25,9 +25,7 @@ pub fn other_series(state: &ClusterState, schedule: &Schedule, job: &Job) -> Vec
 
 /// Skips the time while a job of the last one is open: all volumes must begin together.
 pub(super) fn run(state: &ClusterState, schedule: &mut Schedule) {
-    let is_own =
-        |job: &Job| matches!(&job.work, Work::Backup(work) if work.schedule == schedule.name);
-    if !state.backups.open().any(is_own) {
+    if state.backups.open_of(&schedule.name).next().is_none() {
         let is_owed = state.volumes().any(|volume| schedule.is_for(volume));
         schedule.together.get_or_insert_default().is_owed = is_owed;
         schedule.problem.clear();

@@ -83,9 +83,7 @@ pub(crate) fn ask(state: &mut ClusterState, id: VolumeId) {
 
 /// The same for all volumes that were encrypted before the level had erasures.
 pub(crate) fn ask_for_all(state: &mut ClusterState) {
-    for id in
-        Vec::from_iter(state.volumes().filter(|volume| was_plain(volume)).map(|volume| volume.id))
-    {
+    for id in state.volume_ids(was_plain) {
         ask(state, id);
     }
 }

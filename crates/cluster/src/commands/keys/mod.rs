@@ -115,15 +115,8 @@ pub(crate) fn check_known(state: &ClusterState, name: Option<&str>) -> Result<()
 
 /// Refuses unless an existing volume has the key that is asked for, if one is.
 pub(crate) fn check_same(volume: &Volume, asked: Option<&str>) -> Result<(), Error> {
-    match asked
-        .filter(|&key| volume.encryption.as_ref().is_none_or(|encryption| encryption.key != key))
-    {
-        Some(key) => {
-            Err(KeyError::VolumeKeyDiffers { volume: volume.name.clone(), key: key.to_owned() }
-                .into())
-        }
-        None => Ok(()),
-    }
+    let Some(key) = asked.filter(|_| asked != volume.key()) else { return Ok(()) };
+    Err(KeyError::VolumeKeyDiffers { volume: volume.name.clone(), key: key.to_owned() }.into())
 }
 
 /// Whether a volume is plain on record, and its leader may yet report a key.
@@ -139,11 +132,9 @@ pub(crate) fn of_clone(
     parent: &Volume,
     asked: Option<String>,
 ) -> Result<Option<String>, Error> {
-    match (&parent.encryption, asked) {
+    match (parent.key(), asked) {
         (None, Some(_)) => Err(KeyError::SourceIsPlain(name.to_owned()).into()),
-        (inherited, asked) => {
-            Ok(asked.or(inherited.as_ref().map(|encryption| encryption.key.clone())))
-        }
+        (inherited, asked) => Ok(asked.or(inherited.map(str::to_owned))),
     }
 }
 
@@ -159,9 +150,7 @@ fn use_key(state: &mut ClusterState, id: KeyId) -> Result<bool, Error> {
 }
 
 fn restore(state: &mut ClusterState, Restore { volume, key, asked }: Restore) -> bool {
-    let is_older = |volume: &&mut Volume| {
-        volume.encryption.as_ref().is_none_or(|encryption| encryption.asked < asked)
-    };
+    let is_older = |volume: &&mut Volume| volume.key_asked() < Some(asked);
     let Some(volume) = state.volumes.get_mut(&volume).filter(is_older) else { return false };
     let id = volume.id;
     set_key(state, id, key.name.clone(), asked);
@@ -190,7 +179,7 @@ fn rewrap(state: &mut ClusterState, id: VolumeId) -> bool {
 fn rekey(state: &mut ClusterState, command: Rekey) -> Result<Effect, Error> {
     let Rekey { volume: id, key, seen, adds_bytes } = command;
     let volume = state.usable(id)?;
-    if volume.encryption.as_ref().map(|encryption| encryption.asked) != seen {
+    if volume.key_asked() != seen {
         return Ok(Effect::volume(volume, false));
     }
     check_known(state, Some(&key))?;

@@ -78,16 +78,6 @@ pub struct NodeBooted {
 }
 
 impl ClusterState {
-    /// Refuses a new pool below the cluster's level: an older version may be serving it, or may do
-    /// so later. Known pools were raised before the cluster was.
-    pub(crate) fn check_start_level(&self, start: &NodeBooted) -> Result<(), Error> {
-        if start.level >= self.level {
-            return Ok(());
-        }
-        let (node, pool) = (start.node, start.pool);
-        Err(PoolError::PoolLevelTooOld { node, pool, known: start.level, level: self.level }.into())
-    }
-
     pub(crate) fn node_booted(&mut self, command: &NodeBooted) -> Result<Effect, Error> {
         check_node_booted(command)?;
         let NodeBooted { node, pool: id, shard, boot_counter, incarnation, space, .. } = *command;
@@ -112,7 +102,7 @@ impl ClusterState {
         } else {
             known.past_of(boot_counter, incarnation, marks)
         };
-        let is_lost = known.state == PoolState::Lost;
+        let is_lost = known.is_lost();
         match past {
             // B1
             Past::RolledBack if !is_lost && command.told != Some(accepted) => {
@@ -163,15 +153,20 @@ impl ClusterState {
 
     /// Adds an unknown pool: the shard's first, or the replacement for a lost one.
     fn add_pool(&mut self, command: &NodeBooted) -> Result<Effect, Error> {
-        self.check_start_level(command)?;
-        check_stays(self, command.node)?;
         let NodeBooted { node, pool: id, shard, boot_counter, incarnation, space, offered, .. } =
             *command;
+        // An older version may be serving a pool below the cluster's level, or may do so later.
+        // Known pools were raised before the cluster was.
+        if command.level < self.level {
+            let (known, level) = (command.level, self.level);
+            return Err(PoolError::PoolLevelTooOld { node, pool: id, known, level }.into());
+        }
+        check_stays(self, node)?;
         if self.pools_on(node).count() >= NODE_POOLS_MAX {
             return Err(PoolError::TooManyPools { node, pool: id }.into());
         }
         let others: Vec<Pool> = self.pools_of(node, shard).copied().collect();
-        let serving = others.iter().find(|pool| pool.state != PoolState::Lost);
+        let serving = others.iter().find(|pool| !pool.is_lost());
         let replaces = if shard == ShardId(0) {
             // A pool that holds a cluster group member must be the shard's only one. A second pool
             // with the same member would not know what the first promised (hazard **amnesia**).

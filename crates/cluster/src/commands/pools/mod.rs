@@ -15,7 +15,7 @@ pub use self::boots::NodeBooted;
 use super::backups::{jobs, restores};
 use super::replicas::note_lost_pool;
 use super::stops::outdate_checks;
-use super::{Apply, Effect, Reply};
+use super::{Apply, Effect, Reply, set};
 use crate::error::Error;
 pub use crate::model::pools::*;
 use crate::model::{ClusterState, Node, NodeError, ReplicaState, VolumePhase, check_stays, handle};
@@ -121,11 +121,10 @@ impl ClusterState {
         if self.nodes.len() < 3 && self.nodes[&node].votes {
             return Err(PoolError::PoolNotReplaceable { pool: id, nodes: self.nodes.len() }.into());
         }
-        let serves = |other: &Pool| other.state != PoolState::Lost;
-        if !serves(pool) && self.pools_of(node, pool.shard).any(serves) {
+        if pool.is_lost() && self.has_serving_pool(pool.place()) {
             return Ok(Effect::done(false));
         }
-        if guarded && serves(pool) {
+        if guarded && !pool.is_lost() {
             self.check_can_be_abandoned(pool)?;
         }
         let pool = *pool;
@@ -158,11 +157,10 @@ impl ClusterState {
     ) -> Result<Effect, Error> {
         let pool = self.pools.get_mut(&id).ok_or(PoolError::UnknownPool { pool: id })?;
         if state == PoolState::Lost {
-            let changed = pool.space != space;
-            pool.space = space;
+            let changed = set(&mut pool.space, space);
             return Ok(Effect::done(self.lose_pool(id) || changed));
         }
-        if pool.state == PoolState::Lost {
+        if pool.is_lost() {
             return Err(PoolError::PoolLost { pool: id }.into());
         }
         let changed = (pool.space, pool.state) != (space, state);
@@ -174,7 +172,7 @@ impl ClusterState {
     /// a lost pool never serves again. Returns whether anything changed.
     pub(crate) fn lose_pool(&mut self, id: PoolId) -> bool {
         let pool = self.pools.get_mut(&id).expect("the caller found it");
-        if pool.state == PoolState::Lost {
+        if pool.is_lost() {
             return false;
         }
         pool.state = PoolState::Lost;
@@ -202,7 +200,7 @@ impl ClusterState {
     }
 
     pub(crate) fn lost_replicas_in(&self, pool: PoolId) -> Vec<ReplicaId> {
-        let lost = self.replicas.values().filter(|replica| replica.state == ReplicaState::Lost);
+        let lost = self.replicas.values().filter(|replica| replica.is_lost());
         lost.filter(|replica| replica.pool == pool).map(|replica| replica.id).collect()
     }
 
@@ -210,9 +208,7 @@ impl ClusterState {
     /// majority. There would be no way left to know which writes were acknowledged.
     pub(crate) fn check_can_be_abandoned(&self, pool: &Pool) -> Result<(), Error> {
         for volume in self.volumes.values() {
-            if volume.part.is_switching()
-                && self.members_of(volume.part.group_id).any(|replica| replica.pool == pool.id)
-            {
+            if volume.part.is_switching() && self.has_member_in(&volume.part, pool.id) {
                 let volume = volume.name.clone();
                 return Err(PoolError::PoolIsSwitching { pool: pool.id, volume }.into());
             }
@@ -250,13 +246,13 @@ impl ClusterState {
             let mut pools = self.pools_of(node.id, ShardId(0));
             node.votes
                 && !node.replacing
-                && pools.any(|other| other.id != pool.id && other.state != PoolState::Lost)
+                && pools.any(|other| other.id != pool.id && !other.is_lost())
         };
         self.nodes.values().filter(has_one).count()
     }
 }
 
-pub(crate) fn change_disk(
+fn change_disk(
     state: &mut ClusterState,
     pool: PoolId,
     change: DiskChange,

@@ -127,9 +127,8 @@ impl Step {
 /// Whether the copy to a joining replica must wait for a block that no replica can read. The
 /// change would delete an original, from which a later read or a rescue tool might get it.
 pub fn waits_for_damaged(state: &ClusterState, new: ReplicaId) -> bool {
-    let deletes_original = |change: &Change| {
-        change.drop.iter().any(|id| state.replicas[id].state != ReplicaState::Lost)
-    };
+    let deletes_original =
+        |change: &Change| change.drop.iter().any(|id| !state.replicas[id].is_lost());
     change_that_adds(state, new)
         .is_some_and(|change| !change.skips_damaged && deletes_original(change))
 }
@@ -269,7 +268,7 @@ pub fn check_cancel(state: &ClusterState, volume: &Volume) -> Result<(), Error> 
     }
     let pool = |id: &ReplicaId| state.replicas[id].pool;
     let is_followed = |source: &&Volume| {
-        source.part.change().is_some_and(|change| change.stage == Stage::MovingClones)
+        source.part.stage() == Some(Stage::MovingClones)
             && volume
                 .part
                 .leaving()
@@ -388,7 +387,7 @@ fn report(
 /// volume, nor of its clones.
 fn replace_lost(state: &mut ClusterState, part: &Part) {
     let pools = state.pools_under(part);
-    for old in pools.filter(|pool| pool.state == PoolState::Lost).copied().collect::<Vec<_>>() {
+    for old in pools.filter(|pool| pool.is_lost()).copied().collect::<Vec<_>>() {
         let works = |pool: &&Pool| pool.state == PoolState::Ok;
         let Some(&Pool { id: new, .. }) = state.pools_of(old.node, old.shard).find(works) else {
             continue;
@@ -428,7 +427,7 @@ fn finish(
 fn close(state: &mut ClusterState, id: VolumeId, gone: &[ReplicaId]) {
     state.volumes[&id].part.changes.open = None;
     for replica in gone {
-        if state.replicas[replica].state == ReplicaState::Lost {
+        if state.replicas[replica].is_lost() {
             state.replicas.remove(replica);
         } else {
             state.replicas.set_state(*replica, ReplicaState::Removing);
@@ -439,7 +438,7 @@ fn close(state: &mut ClusterState, id: VolumeId, gone: &[ReplicaId]) {
 
 /// Whether a new replica is lost, or one that is to stay while their number falls.
 fn is_hopeless(state: &ClusterState, part: &Part) -> bool {
-    let is_lost = |id: &ReplicaId| state.replicas[id].state == ReplicaState::Lost;
+    let is_lost = |id: &ReplicaId| state.replicas[id].is_lost();
     match part.joining() {
         [] => part.replicas_after().iter().any(is_lost),
         joining => joining.iter().any(is_lost),
@@ -449,12 +448,9 @@ fn is_hopeless(state: &ClusterState, part: &Part) -> bool {
 /// Returns whether it has cancelled the change. One that is switching waits for its leader's
 /// report.
 fn cancel_if_hopeless(state: &mut ClusterState, id: VolumeId) -> bool {
-    let volume = &state.volumes[&id];
-    let can_be = volume
-        .part
-        .change()
-        .is_some_and(|change| !matches!(change.stage, Stage::Switching | Stage::Cancelled));
-    let is_due = can_be && is_hopeless(state, &volume.part);
+    let part = &state.volumes[&id].part;
+    let can_be = !matches!(part.stage(), None | Some(Stage::Switching | Stage::Cancelled));
+    let is_due = can_be && is_hopeless(state, part);
     if is_due {
         cancel(state, id, Cause::PoolLost);
     }
@@ -463,8 +459,7 @@ fn cancel_if_hopeless(state: &mut ClusterState, id: VolumeId) -> bool {
 
 /// Cancels the changes that a lost pool has made hopeless.
 pub(crate) fn note_lost_pool(state: &mut ClusterState) {
-    let open = state.volumes().filter(|volume| volume.part.change().is_some());
-    for id in open.map(|volume| volume.id).collect::<Vec<_>>() {
+    for id in state.volume_ids(|volume| volume.part.change().is_some()) {
         if cancel_if_hopeless(state, id) {
             state.volumes[&id].part.changes.revision += 1;
         }
@@ -484,12 +479,12 @@ pub(crate) fn note_successor(part: &mut Part, old: &Replica, new: ReplicaId) {
 
 /// Cancels each change that would leave fewer replicas, for a recovery: the lost log may have.
 pub(crate) fn cancel_reductions(state: &mut ClusterState) {
-    let is_due = |volume: &&Volume| {
+    let is_due = |volume: &Volume| {
         let reduces =
             volume.part.change().is_some_and(|change| change.replica_count < volume.replica_count);
         (reduces || volume.part.is_verifying()) && check_cancel(state, volume).is_ok()
     };
-    for id in Vec::from_iter(state.volumes().filter(is_due).map(|volume| volume.id)) {
+    for id in state.volume_ids(is_due) {
         cancel(state, id, Cause::Recovered);
         state.volumes[&id].part.changes.revision += 1;
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ballast_block::{NodeId, PoolId, ReplicaId};
+use ballast_block::{PoolId, ReplicaId};
 
 use crate::commands::creation::CreateVolume;
 use crate::commands::placement;
@@ -13,10 +13,6 @@ use crate::model::{
     Volume, check_phase, check_replica_count, clones_of, handle, has_majority, in_maintenance,
     lacks_base, offered, offers_base, replica_room, source_of,
 };
-
-pub(crate) fn name_of(state: &ClusterState, node: NodeId) -> String {
-    state.node(node).map_or_else(|| node.to_string(), |node| node.name.clone())
-}
 
 /// What `examine` says of each working one of a node's pools that passes. If none does, the
 /// obstacle that is easiest to remove.
@@ -55,13 +51,12 @@ pub(crate) fn check_places(
     let suits =
         |pool: &Pool| placement::check_disk(pool, source.disks).and(check_room(state, pool, bytes));
     for node in state.nodes().filter(|node| beside.iter().all(|replica| replica.node != node.id)) {
-        match fitting(state.pools_on(node.id), suits) {
-            _ if clone.absent.contains(&node.id) => {
-                obstacles.push((node.name.clone(), Obstacle::Absent));
-            }
-            _ if node.duty != Duty::Serving => {
-                obstacles.push((node.name.clone(), Obstacle::Cordoned))
-            }
+        let fit = match node.duty {
+            _ if clone.absent.contains(&node.id) => Err(Obstacle::Absent),
+            Duty::Serving => fitting(state.pools_on(node.id), suits),
+            _ => Err(Obstacle::Cordoned),
+        };
+        match fit {
             Ok(_) => found += 1,
             Err(obstacle) => obstacles.push((node.name.clone(), obstacle)),
         }
@@ -92,7 +87,7 @@ fn room(state: &ClusterState, pool: &Pool) -> u64 {
     let coming =
         changes.filter(|change| change.add.iter().any(|id| state.replicas[id].pool == pool.id));
     let taken = coming.map(|change| change.bytes).fold(pool.space.used_bytes, u64::saturating_add);
-    (pool.space.capacity_bytes / 100 * MOVE_POOL_PERCENT_MAX).saturating_sub(taken)
+    pool.space.share(MOVE_POOL_PERCENT_MAX).saturating_sub(taken)
 }
 
 /// Whether `pool` may get a new replica, while those in `leaving` go.
@@ -154,7 +149,7 @@ pub(crate) fn check_begin(
         let pool = state.pool(pool).ok_or(PoolError::UnknownPool { pool })?;
         nodes.insert(pool.node);
         check_pool(state, volume, pool, drop).map_err(|obstacle| {
-            no_place(volume, 1, 0, vec![(name_of(state, pool.node), obstacle)])
+            no_place(volume, 1, 0, vec![(state.node_name(pool.node), obstacle)])
         })?;
     }
     let stay: Vec<&Replica> = state
@@ -164,7 +159,7 @@ pub(crate) fn check_begin(
     let is_move = (add.len(), drop.len()) == (1, 1);
     let are_distinct =
         nodes.len() == add.len() && stay.len() + drop.len() == volume.part.replicas.len();
-    let keeps_lost = stay.iter().any(|replica| replica.state == ReplicaState::Lost);
+    let keeps_lost = stay.iter().any(|replica| replica.is_lost());
     if !are_distinct || !(is_move || drop.is_empty() || add.is_empty() && !keeps_lost) {
         // A repair or a lost pool has come between the plan and this.
         return Err(ReplicaError::ReplicasMovedOn { volume: name() }.into());

@@ -61,9 +61,8 @@ pub(super) fn give_up(
         return false;
     }
     // A replica that was lost with its pool may have run.
-    let was_given_up = |replica: &Replica| {
-        replica.state == ReplicaState::Lost && state.pools[&replica.pool].state != PoolState::Lost
-    };
+    let was_given_up =
+        |replica: &Replica| replica.is_lost() && !state.pools[&replica.pool].is_lost();
     let (never_ran, others): (Vec<Replica>, Vec<Replica>) =
         all.iter().partition(|replica| replica.id == id || was_given_up(replica));
     if is_majority(never_ran.len()) {

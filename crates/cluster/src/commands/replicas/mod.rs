@@ -165,7 +165,7 @@ impl ClusterState {
     /// Whether a replica is still lost although its pool has been replaced. That happens if too few
     /// other replicas remained to give it a successor when the new pool started.
     pub fn is_left_behind(&self, id: ReplicaId) -> bool {
-        let lost = self.replicas.get(&id).filter(|replica| replica.state == ReplicaState::Lost);
+        let lost = self.replicas.get(&id).filter(|replica| replica.is_lost());
         lost.is_some_and(|replica| {
             let mut pools = self.pools_of(replica.node, self.place_of(replica).shard);
             pools.any(|pool| pool.state == PoolState::Ok)
@@ -177,7 +177,7 @@ impl ClusterState {
         part: &'a Part,
         members: &'a BTreeSet<ReplicaId>,
     ) -> impl Iterator<Item = ReplicaId> + 'a {
-        let lost = |id: &ReplicaId| self.replicas[id].state == ReplicaState::Lost;
+        let lost = |id: &ReplicaId| self.replicas[id].is_lost();
         // The open change takes care of those that it drops.
         let stays = |id: &ReplicaId| part.change().is_none_or(|change| !change.drop.contains(id));
         let all = part.replicas.iter().copied();
@@ -203,7 +203,7 @@ impl ClusterState {
         }
         let volume = &mut self.volumes[&id];
         volume.part.replicas.retain(|replica| !gone.contains(replica));
-        while let Some((_, pool)) = placement::choose_further(self, &self.volumes[&id]) {
+        while let Some(pool) = placement::choose_further(self, &self.volumes[&id]) {
             let replica = self.add_replica(group_id, pool);
             self.volumes[&id].part.replicas.push(replica);
             changed = true;
@@ -222,7 +222,7 @@ impl ClusterState {
         }
         let mut lost: Vec<Replica> = self
             .replicas_on_shard(node, shard)
-            .filter(|replica| replica.state == ReplicaState::Lost)
+            .filter(|replica| replica.is_lost())
             .copied()
             .collect();
         // Bases come before the clones that rest on them. The sort is stable.
@@ -255,8 +255,7 @@ impl ClusterState {
     fn give_new_id(&mut self, old: &Replica, pool: PoolId) -> bool {
         let Some(volume) = self.volume_of_group(old.group_id) else { return false };
         // An approval names the voters. And the change of a lost replica that joins is cancelled.
-        let is_abandoned =
-            old.state == ReplicaState::Lost && volume.part.joining().contains(&old.id);
+        let is_abandoned = old.is_lost() && volume.part.joining().contains(&old.id);
         if volume.part.is_switching() || is_abandoned || !self.has_base_on(volume, pool) {
             return false;
         }

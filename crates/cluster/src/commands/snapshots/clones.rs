@@ -21,8 +21,8 @@ use crate::error::Error;
 use crate::limits::REWRITE_POOL_PERCENT_MAX;
 use crate::model::{
     Ancestry, BackupError, Base, ClusterState, Id, PoolState, Profile, Replica, ReplicaState,
-    Snapshot, SnapshotError, SnapshotPhase, Source, Start, Volume, VolumePhase,
-    check_schedule_names, check_volume_name, offered, replica_room, width,
+    Snapshot, SnapshotError, SnapshotPhase, Source, Start, Volume, VolumePhase, check_volume_name,
+    offered, replica_room, width,
 };
 use crate::stored::Stored;
 
@@ -103,28 +103,21 @@ impl ClusterState {
                 (create.name, create.replicas, parent.replica_count);
             return Err(SnapshotError::CloneTooWide { name, asked, source_replicas }.into());
         }
-        keys::check_known(self, create.key.as_deref())?;
-        check_schedule_names(&create.name, &create.profile.schedules)?;
-        self.check_id_is_free(create.volume)?;
+        self.check_new_volume(&create)?;
         let start = start_from(parent, &snapshot);
-        let depth = match &start {
-            Start::Awaited(_) => parent.depth() + 1,
-            Start::Blank | Start::Flattened(_) => 0,
-            Start::Based(base) => base.depth,
+        let (depth, beside) = match &start {
+            Start::Awaited(_) => (parent.depth() + 1, Some(parent)),
+            Start::Blank | Start::Flattened(_) => (0, None),
+            Start::Based(base) => (base.depth, Some(&self.volumes[&base.volume])),
         };
         let most = if self.level.has(Feature::OwnWrites) { BASES_MAX } else { CLONE_DEPTH_MAX };
         if depth > most {
             return Err(SnapshotError::CloneTooDeep { name: create.name, most }.into());
         }
-        let beside = match &start {
-            Start::Awaited(_) => Some(parent),
-            Start::Blank | Start::Flattened(_) => None,
-            Start::Based(base) => Some(&self.volumes[&base.volume]),
-        };
         let narrower = beside.filter(|source| width(source) < create.replicas);
         narrower.map_or(Ok(()), |source| self.check_widening(source, &snapshot, &create))?;
         let widening = narrower.is_some();
-        let (shard, places) = match beside {
+        let (shard, pools) = match beside {
             Some(source) => self.choose_beside(source, &create)?,
             None => placement::choose(self, &create)?,
         };
@@ -135,9 +128,8 @@ impl ClusterState {
         }
         self.hold(&start);
         let asked_bytes = create.size_bytes;
-        let ancestry = Ancestry { source, source_name, asked_bytes, start, request };
-        let id = self.add_volume(create, shard, places, Some(ancestry)).id;
-        let volume = &mut self.volumes[&id];
+        let volume = self.add_volume(create, shard, &pools);
+        volume.ancestry = Some(Ancestry { source, source_name, asked_bytes, start, request });
         volume.part.changes.widening = widening;
         Ok(Effect::volume(volume, true))
     }
@@ -165,16 +157,15 @@ impl ClusterState {
         &self,
         parent: &Volume,
         create: &CreateVolume,
-    ) -> Result<(ShardId, Vec<(NodeId, PoolId)>), Error> {
+    ) -> Result<(ShardId, Vec<PoolId>), Error> {
         let (name, wanted) = (|| create.name.clone(), create.replicas.min(width(parent)));
-        let count = |replica: &Replica| self.replica_count_of(replica.pool);
         let fill = |replica: &Replica| check_fill(parent, &self.pools[&replica.pool]);
         let check = |replica: &Replica| -> Result<(), Error> {
             // A clone takes no space when it is made, and a restore is needed most on a full pool.
             if !self.level.has(Feature::OwnWrites) {
                 fill(replica)?;
             }
-            if replica.state != ReplicaState::Lost && replica_room(self, replica.pool) == 0 {
+            if !replica.is_lost() && replica_room(self, replica.pool) == 0 {
                 return Err(
                     SnapshotError::PoolAtReplicaLimit { name: name(), pool: replica.pool }.into()
                 );
@@ -185,7 +176,7 @@ impl ClusterState {
         beside.sort_by_cached_key(|replica| {
             let pool = &self.pools[&replica.pool];
             let is_away = pool.state != PoolState::Ok || create.absent.contains(&replica.node);
-            let is_lost = replica.state == ReplicaState::Lost;
+            let is_lost = replica.is_lost();
             let is_full = self.level.has(Feature::OwnWrites) && fill(replica).is_err();
             (
                 (is_lost, check(replica).is_err(), is_away, is_full),
@@ -193,11 +184,11 @@ impl ClusterState {
                 replica.state != ReplicaState::Ready,
                 placement::place_among(&create.preferred, replica.node),
                 Reverse(placement::free_step(pool.space.free_bytes())),
-                count(replica),
+                self.replica_count_of(replica.pool),
             )
         });
         beside.truncate(wanted as usize);
-        let left = beside.iter().filter(|replica| replica.state != ReplicaState::Lost).count();
+        let left = beside.iter().filter(|replica| !replica.is_lost()).count();
         if left * 2 <= wanted as usize {
             let volume = parent.name.clone();
             return Err(
@@ -205,7 +196,7 @@ impl ClusterState {
             );
         }
         beside.iter().try_for_each(|replica| check(replica))?;
-        Ok((parent.part.shard, beside.iter().map(|replica| (replica.node, replica.pool)).collect()))
+        Ok((parent.part.shard, beside.iter().map(|replica| replica.pool).collect()))
     }
 
     fn hold(&mut self, start: &Start) {
@@ -221,10 +212,9 @@ impl ClusterState {
             return;
         }
         let awaited = Start::Awaited(snapshot.id);
-        let waits = |volume: &&Volume| {
+        let waiting = self.volume_ids(|volume| {
             volume.ancestry.as_ref().is_some_and(|ancestry| ancestry.start == awaited)
-        };
-        let waiting: Vec<VolumeId> = self.volumes().filter(waits).map(|volume| volume.id).collect();
+        });
         let start = start_from(&self.volumes[&snapshot.volume], snapshot);
         for id in waiting {
             let clone = &mut self.volumes[&id];

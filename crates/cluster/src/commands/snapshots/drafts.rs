@@ -6,7 +6,7 @@ use ballast_block::{Feature, NodeId, SnapshotId, VolumeId};
 
 use crate::error::Error;
 use crate::limits::{SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX};
-use crate::model::{ClusterState, Pool, PoolState, Snapshot, SnapshotError, Volume, VolumeError};
+use crate::model::{ClusterState, Pool, Snapshot, SnapshotError, Volume, VolumeError, numbered};
 
 impl ClusterState {
     /// Refuses if a pool of the volume is too full for a snapshot, unless its node is `absent`.
@@ -24,7 +24,10 @@ impl ClusterState {
         random: SnapshotId,
         created_at_ms: u64,
     ) -> Result<Snapshot, Error> {
-        self.usable(id)?.check_not_following()?;
+        let volume = self.usable(id)?;
+        if volume.following().is_some() {
+            volume.check_no_standby()?;
+        }
         self.draft_snapshot_of_any(id, random, created_at_ms)
     }
 
@@ -64,9 +67,7 @@ impl ClusterState {
     }
 
     pub(crate) fn name_for_adopted(&self, id: SnapshotId) -> String {
-        let numbered = (2_u64..).map(|number| format!("recovered-{id}-{number}"));
-        let names = [format!("recovered-{id}")].into_iter().chain(numbered);
-        self.free_snapshot_name(names)
+        self.free_snapshot_name(numbered(&format!("recovered-{id}")))
     }
 }
 
@@ -80,7 +81,7 @@ fn derive_id(random: SnapshotId, revision: u64) -> SnapshotId {
 pub(super) fn check_fill(volume: &Volume, pool: &Pool) -> Result<(), Error> {
     let used = u128::from(pool.space.used_bytes) * 100;
     let percent = used.checked_div(pool.space.capacity_bytes.into()).unwrap_or(100).min(100) as u64;
-    if percent < SNAPSHOT_POOL_PERCENT_MAX || pool.state == PoolState::Lost {
+    if percent < SNAPSHOT_POOL_PERCENT_MAX || pool.is_lost() {
         return Ok(());
     }
     let (volume, node) = (volume.name.clone(), pool.node);

@@ -109,7 +109,7 @@ impl Apply for SnapshotCommand {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct CreateSnapshot {
     #[stored(1, bytes)]
     pub volume: VolumeId,

@@ -7,15 +7,14 @@
 use ballast_block::{Sequence, SnapshotId, VolumeId};
 
 use super::rewrites;
-use crate::commands::Effect;
-use crate::commands::backups::jobs;
-use crate::commands::backups::standby::switching;
+use crate::commands::backups::{jobs, standby};
+use crate::commands::{Effect, set};
 use crate::model::{
     ClusterState, Listing, SKIPPED, Snapshot, SnapshotContent, SnapshotPhase, Volume, VolumePhase,
 };
 use crate::stored::Stored;
 
-#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct SnapshotsApplied {
     #[stored(1, bytes)]
     pub volume: VolumeId,
@@ -51,7 +50,7 @@ pub struct RewritesApplied {
 }
 
 /// A snapshot as its volume's group has cut it.
-#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct CutReport {
     #[stored(1, bytes)]
     pub snapshot: SnapshotId,
@@ -102,8 +101,7 @@ impl ClusterState {
             return Effect::done(false);
         }
         let was_in_doubt = volume.has_snapshots_in_doubt();
-        let mut changed =
-            std::mem::replace(&mut volume.part.snapshots_reported, revision) != revision;
+        let mut changed = set(&mut volume.part.snapshots_reported, revision);
         // A report from before a recovery may tell of work that the recovery has undone.
         let rewrites = rewrites.filter(|_| !volume.has_snapshots_in_doubt());
         if let Some(applied) = rewrites {
@@ -118,7 +116,7 @@ impl ClusterState {
         }
         if let Some(applied) = rewrites.filter(|_| self.ready(id).is_some()) {
             if rewrites::note_ended(self, id, applied.ended) {
-                switching::after_rollback(self, id, at_ms);
+                standby::after_rollback(self, id, at_ms);
                 changed = true;
             }
             changed |= rewrites::release_unread_base(self, id);

@@ -4,18 +4,17 @@
 //! is the snapshot revision that asked for it. A volume's group runs one at a time, and starts each
 //! number once (docs/decisions/0019-rewrites.md).
 
-use ballast_block::limits::NAME_BYTES_MAX;
 use ballast_block::{NodeId, Sequence, SnapshotId, VolumeId};
 
 use crate::commands::{Effect, replay};
 use crate::error::Error;
 use crate::model::{
-    ClusterState, Flatten, LeaseError, Leased, Listing, PoolState, Rollback, RollbackPhase,
-    Snapshot, SnapshotError, Start, Volume,
+    ClusterState, Flatten, Leased, Listing, Rollback, RollbackPhase, Snapshot, SnapshotError,
+    Start, Volume, fitted_name,
 };
 use crate::stored::Stored;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
 pub struct RollbackVolume {
     #[stored(1, bytes)]
     pub volume: VolumeId,
@@ -62,10 +61,9 @@ impl Volume {
         absent: &[NodeId],
         remedy: &'static str,
     ) -> Result<(), Error> {
-        let pools = state.pools_under(&self.part).filter(|pool| pool.state != PoolState::Lost);
+        let pools = state.pools_under(&self.part).filter(|pool| !pool.is_lost());
         for pool in pools.filter(|pool| !absent.contains(&pool.node)) {
-            let most = pool.space.capacity_bytes / 100 * percent;
-            let room_bytes = most.saturating_sub(pool.space.used_bytes);
+            let room_bytes = pool.space.share(percent).saturating_sub(pool.space.used_bytes);
             if adds_bytes > room_bytes {
                 return Err(SnapshotError::NoRoomForRewrite {
                     volume: self.name.clone(),
@@ -100,9 +98,8 @@ pub(crate) fn roll_back(
         return Err(SnapshotError::RollbacksMovedOn { volume: volume.name.clone() }.into());
     }
     let to_name = target(state, volume, to)?.name.clone();
-    if let Some(lease) = volume.leases.first().filter(|_| !command.force) {
-        let (name, host, mode) = (volume.name.clone(), lease.host.clone(), lease.mode);
-        return Err(LeaseError::VolumeLeased { name, host, mode, asked: Leased::Rollback }.into());
+    if !command.force {
+        volume.check_no_lease(Leased::Rollback)?;
     }
     // A running rollback has left a mixture that is not worth keeping.
     let mut kept_as =
@@ -117,12 +114,10 @@ pub(crate) fn roll_back(
     }
     let volume = &mut state.volumes[&id];
     volume.snapshot_revision = number;
-    volume.lease_revision += u64::from(!volume.leases.is_empty());
-    let ended = std::mem::take(&mut volume.leases);
     let (count, phase) = (count + 1, RollbackPhase::Running);
     let rollback = Rollback { count, number, to, to_name, kept_as, skip_damaged, phase };
     volume.rewrites.rollback = Some(Box::new(rollback));
-    replay::note_ended(state, id, &ended);
+    replay::end_all_leases(state, id);
     Ok(Effect::volume(&state.volumes[&id], true))
 }
 
@@ -161,11 +156,8 @@ fn target<'a>(
 }
 
 fn name_for_present(state: &ClusterState, volume: &Volume) -> String {
-    let names = (volume.rewrites.rollbacks() + 1..).map(|count| {
-        let end = format!("-before-rollback-{count}");
-        volume.name.chars().take(NAME_BYTES_MAX - end.len()).chain(end.chars()).collect::<String>()
-    });
-    state.free_snapshot_name(names)
+    let ends = (volume.rewrites.rollbacks() + 1..).map(|count| format!("-before-rollback-{count}"));
+    state.free_snapshot_name(ends.map(|end| fitted_name(&volume.name, &end)))
 }
 
 pub(crate) fn flatten(state: &mut ClusterState, command: &FlattenVolume) -> Result<Effect, Error> {
