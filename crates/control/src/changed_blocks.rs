@@ -5,13 +5,13 @@ use ballast_block::SnapshotId;
 use ballast_block::changed::{ChangedPage, ChangedRun};
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_cluster::snapshots::SnapshotError;
-use ballast_cluster::{ClusterState, Coded, Error, Snapshot};
+use ballast_cluster::{ClusterState, Coded, Snapshot};
 use ballast_node::groups::ChangedAskV1;
 use ballast_secure::Role;
 use ballast_volume::changed::NotListed;
 
 use crate::control::{Control, find_snapshot, given};
-use crate::error::{LookupError, RequestError, Result};
+use crate::error::{LookupError, Result, unreadable};
 use crate::server::{CONTROLLERS, Context, Handler, Needs};
 
 #[derive(Debug, thiserror::Error, Coded)]
@@ -98,14 +98,9 @@ pub(crate) async fn page_of(
     let ask = ChangedAskV1::new(snapshot.id, since, from.min(snapshot.size_bytes / BLOCK_SIZE_U64));
     let since = since.unwrap_or_default();
     control.groups.changed_blocks(group_id, &ask).await.map_err(|refusal| match refusal {
-        NotListed::NotHere => Error::from(RequestError::NoReadableReplica(
-            volume,
-            "none that answers has the snapshot".to_owned(),
-        )),
-        NotListed::SinceUnknown => {
-            Error::from(ChangedBlocksError::BookmarkUnknown { volume, since })
-        }
-        NotListed::SinceIsNewer => Error::from(ChangedBlocksError::SinceIsNewer(since)),
+        NotListed::NotHere => unreadable(&volume, "none that answers has the snapshot"),
+        NotListed::SinceUnknown => ChangedBlocksError::BookmarkUnknown { volume, since }.into(),
+        NotListed::SinceIsNewer => ChangedBlocksError::SinceIsNewer(since).into(),
     })
 }
 

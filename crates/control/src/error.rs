@@ -79,6 +79,10 @@ pub(crate) fn snapshot_unknown(snapshot: &str) -> Error {
     LookupError::SnapshotNotFound(snapshot.to_owned()).into()
 }
 
+pub(crate) fn unreadable(volume: &str, why: impl Into<String>) -> Error {
+    RequestError::NoReadableReplica(volume.to_owned(), why.into()).into()
+}
+
 /// Turns an error of that reason into `None`.
 pub(crate) fn unless<T>(reason: ballast_cluster::Reason, result: Result<T>) -> Result<Option<T>> {
     match result {

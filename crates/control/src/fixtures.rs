@@ -4,7 +4,7 @@ use std::assert_matches;
 use std::collections::BTreeMap;
 
 use ballast_block::{ClusterId, Level, NodeId, PoolId, Sequence, ShardId, SnapshotId, VolumeId};
-use ballast_cluster::health::Observation;
+use ballast_cluster::health::{NodeReportV1, Observation, ReplicaReportV1};
 use ballast_cluster::leases::LeaseCommand;
 use ballast_cluster::pools::PoolCommand;
 use ballast_cluster::replicas::ReplicaCommand;
@@ -12,7 +12,8 @@ use ballast_cluster::snapshots::SnapshotCommand;
 use ballast_cluster::volumes::VolumeCommand;
 use ballast_cluster::{
     AcquireLease, ClusterCommand, ClusterState, Command, CreateSnapshot, CreateVolume, CutReport,
-    LeaseMode, NodeBooted, PoolSpace, PoolStart, RegisterNode, Reply, SnapshotsApplied, Volume,
+    LeaseMode, NodeBooted, PoolSpace, PoolStart, PoolState, RegisterNode, Reply, SnapshotsApplied,
+    Volume,
 };
 use ballast_env::clock::Instant;
 use ballast_node::cluster_group::Members;
@@ -51,8 +52,8 @@ pub fn cluster(nodes: u8, capacity_bytes: u64) -> ClusterState {
 }
 
 /// Applies a command whose reply is a volume.
-pub fn apply_to_volume(state: &mut ClusterState, command: Command) -> Volume {
-    match state.apply(command) {
+pub fn apply_to_volume(state: &mut ClusterState, command: impl Into<Command>) -> Volume {
+    match state.apply(command.into()) {
         Reply::Volume(volume) => volume,
         reply => panic!("not a volume: {reply:?}"),
     }
@@ -71,35 +72,21 @@ pub fn add_volume(
         name: name.to_owned(),
         size_bytes: 1 << 20,
         replicas,
-        created_at_ms: 0,
         preferred: preferred.to_vec(),
-        absent: Vec::new(),
-        disks: None,
-        key: None,
-        profile: Default::default(),
+        ..Default::default()
     };
-    apply_to_volume(state, Command::Volume(VolumeCommand::Create(create)))
+    apply_to_volume(state, VolumeCommand::Create(create))
 }
 
 /// Makes a snapshot ready, and returns the leader's report that has done so.
 pub fn cut(state: &mut ClusterState, snapshot: SnapshotId, sequence: Sequence) -> SnapshotsApplied {
     let (volume, _) = state.snapshot(snapshot).expect("it was asked for");
-    let (size_bytes, content) = (volume.size_bytes, Default::default());
+    let cut = CutReport { snapshot, sequence, size_bytes: volume.size_bytes, ..Default::default() };
     let applied = SnapshotsApplied {
         volume: volume.id,
         revision: volume.snapshot_revision,
-        cuts: vec![CutReport {
-            snapshot,
-            sequence,
-            size_bytes,
-            content,
-            data_bytes: 0,
-            at_ms: None,
-        }],
-        absent: Vec::new(),
-        ended: false,
-        at_ms: 0,
-        rewrites: None,
+        cuts: vec![cut],
+        ..Default::default()
     };
     state.apply(Command::Snapshot(SnapshotCommand::Applied(applied.clone())));
     applied
@@ -112,21 +99,19 @@ pub fn leased(volumes: u32, leases: u32) -> ClusterState {
         let made = add_volume(&mut state, &format!("v-{number:03}"), 1, &[]);
         state.apply(Command::Replica(ReplicaCommand::GroupFormed { group_id: made.part.group_id }));
         for host in 0..leases {
-            let (host, mode) = (format!("host-{host}"), LeaseMode::Readers);
-            let (read_only, force, reason, at_ms) = (true, false, String::new(), 0);
             let lease = AcquireLease {
                 owner: ballast_cluster::LeaseOwner::Unknown,
                 volume: made.id,
-                host,
-                mode,
-                read_only,
-                force,
-                reason,
-                at_ms,
+                host: format!("host-{host}"),
+                mode: LeaseMode::Readers,
+                read_only: true,
+                force: false,
+                reason: String::new(),
+                at_ms: 0,
                 unique_epoch: true,
                 seen_revision: None,
             };
-            apply_to_volume(&mut state, Command::Lease(LeaseCommand::Acquire(lease)));
+            apply_to_volume(&mut state, LeaseCommand::Acquire(lease));
         }
     }
     state
@@ -143,16 +128,10 @@ pub fn with_snapshots(volumes: u32, each: u64) -> ClusterState {
         for (volume, name) in &volumes {
             let random = SnapshotId::from_bytes([(night * 37 % 251) as u8; 16]);
             let (volume, name) = (*volume, format!("{name}-{night}"));
-            let create = CreateSnapshot {
-                request: None,
-                volume,
-                name,
-                random,
-                created_at_ms: night,
-                absent: Vec::new(),
-            };
+            let create =
+                CreateSnapshot { volume, name, random, created_at_ms: night, ..Default::default() };
             assert_matches!(
-                state.apply(Command::Snapshot(SnapshotCommand::Create(create))),
+                state.apply(SnapshotCommand::Create(create).into()),
                 Reply::Snapshot(_)
             );
         }
@@ -171,4 +150,27 @@ pub fn status_report(state: ClusterState) -> StatusReport {
         refused: BTreeMap::new(),
         migration: None,
     }
+}
+
+/// The same, in which node 1 has answered with `report`.
+pub fn status_report_with(state: &ClusterState, report: NodeReportV1) -> StatusReport {
+    let mut seen = status_report(state.clone());
+    seen.add([(NodeId(1).first_shard(), report)].into());
+    seen
+}
+
+/// A node's report that has only these replicas.
+pub fn node_report(replicas: impl Into<Vec<ReplicaReportV1>>) -> NodeReportV1 {
+    NodeReportV1 { replicas: replicas.into(), ..Default::default() }
+}
+
+/// A report of the volume's first replica that says nothing else.
+pub fn replica_report(volume: &Volume) -> ReplicaReportV1 {
+    let (group_id, replica) = (volume.part.group_id.0, volume.part.replicas[0].0);
+    ReplicaReportV1 { group_id, replica, ..Default::default() }
+}
+
+/// Applies a report of the pool of node 1.
+pub fn report_pool(cluster: &mut ClusterState, space: PoolSpace, state: PoolState) {
+    cluster.apply(PoolCommand::Report { pool: PoolId::from_bytes([1; 16]), space, state }.into());
 }

@@ -11,12 +11,13 @@ use ballast_cluster::health::Observation;
 use ballast_cluster::keys::{self, KeyCommand, KeyError, KeyV1, Rekey};
 use ballast_cluster::limits::SNAPSHOT_POOL_PERCENT_MAX;
 use ballast_cluster::volumes::handle;
-use ballast_cluster::{ClusterState, Coded, Command, Error, Replica, Volume};
+use ballast_cluster::{ClusterState, Coded, Error, Replica, Volume};
 use ballast_node::groups::Cover;
 use ballast_secure::{NVME_KEY, Role};
 
 use crate::control::{Control, given};
-use crate::error::{RequestError, Result, invalid};
+use crate::error::{Result, invalid, unreadable};
+use crate::report::ancestry::shared_bytes;
 use crate::server::{ADMINS, Audit, Context, Handler, Needs, READERS};
 use crate::status::keys::{list, wrapped_before};
 
@@ -88,7 +89,7 @@ impl Handler for rpc::ConfirmKey {
         if let Some(volume) = wrapped_before(&cx.report(Cover::All).await, &key).first() {
             return Err(KeyCallError::OlderKeyNeeded { volume: handle(volume), key }.into());
         }
-        cx.decide(Command::Key(KeyCommand::Confirm(key.clone()))).await?;
+        cx.decide(KeyCommand::Confirm(key.clone())).await?;
         Ok(api::ConfirmKeyResponse { key: key.to_string() })
     }
 }
@@ -165,7 +166,7 @@ impl Control {
         let used = self.state().keys().get(name).map(|key| key.id.clone());
         let key = choose(name, used.as_ref(), &held)?;
         if Some(&key) != used.as_ref() {
-            self.decide(Command::Key(KeyCommand::Use(key.clone()))).await?;
+            self.decide(KeyCommand::Use(key.clone())).await?;
         }
         Ok(key)
     }
@@ -226,7 +227,7 @@ pub async fn rewrap(control: &Control, volumes: Vec<VolumeId>) -> Result<()> {
     };
     // The command skips a volume that is busy with snapshots, whose leader may be past its keys.
     until_idle().await?;
-    control.decide(Command::Key(KeyCommand::Rewrap(volumes.clone()))).await?;
+    control.decide(KeyCommand::Rewrap(volumes.clone())).await?;
     until_idle().await
 }
 
@@ -241,25 +242,15 @@ pub async fn rekey(control: &Control, volume: &str, key: Option<&str>) -> Result
     control.read_barrier().await?;
     let known = control.find_volume(volume)?;
     let seen = control.observe(Cover::All).await;
-    let unheard = || {
-        Error::from(RequestError::NoReadableReplica(
-            known.name.clone(),
-            "check its nodes".to_owned(),
-        ))
-    };
+    let unheard = || unreadable(&known.name, "check its nodes");
     let report = seen.measured_by(&known).ok_or_else(unheard)?;
     let used = report.key.as_ref().map(|key| key.key.id().name);
-    let asked = known.encryption.as_ref().map(|encryption| &*encryption.key);
-    let key = key.or(asked).or(used.as_deref()).unwrap_or(DEFAULT_KEY).to_owned();
+    let key = key.or(known.key()).or(used.as_deref()).unwrap_or(DEFAULT_KEY).to_owned();
     if report.key.as_ref().is_some_and(|key| key.is_full) {
         return Err(KeyCallError::TooManyDataKeys(known.name).into());
     }
     // The old blocks can't be read without their key.
-    let lacks = |replica: &&Replica| {
-        seen.report(replica)
-            .and_then(|report| report.key.as_ref())
-            .is_some_and(|key| key.is_missing)
-    };
+    let lacks = |replica: &&Replica| seen.key_report(replica).is_some_and(|key| key.is_missing);
     let nodes = Vec::from_iter(
         seen.state.members_of(known.part.group_id).filter(lacks).map(|replica| replica.node),
     );
@@ -267,15 +258,13 @@ pub async fn rekey(control: &Control, volume: &str, key: Option<&str>) -> Result
         return Err(KeyCallError::KeyMissing { key: said.key.id(), nodes }.into());
     }
     control.adopt_key(&key).await?;
-    let base = known.held().filter(|_| known.can_be_flattened());
-    let adds_bytes =
-        base.and_then(|id| seen.state.snapshot(id)).map_or(0, |snapshot| snapshot.1.data_bytes);
+    let adds_bytes = shared_bytes(&seen.state, &known).unwrap_or(0);
     let bytes = adds_bytes + stored_twice(&seen, &known) + promised_beside(&seen, &known);
     let adds = (bytes, SNAPSHOT_POOL_PERCENT_MAX);
     known.check_room(&seen.state, adds, &control.absent(), REKEY_REMEDY)?;
-    let (volume, seen) = (known.id, known.encryption.as_ref().map(|encryption| encryption.asked));
-    let command = Command::Key(KeyCommand::Rekey(Rekey { volume, key, seen, adds_bytes }));
-    let asked = control.propose_about_volume(&command).await?;
+    let (volume, seen) = (known.id, known.key_asked());
+    let command = KeyCommand::Rekey(Rekey { volume, key, seen, adds_bytes });
+    let asked = control.propose_about_volume(command).await?;
     control.until(LOGGED_MAX, |state| has_reported(state, volume)).await;
     Ok(asked)
 }
@@ -291,8 +280,7 @@ fn promised_beside(seen: &Observation, volume: &Volume) -> u64 {
     let is_running = |other: &&Volume| {
         let said = seen.measured_by(other).and_then(|report| report.key.as_ref());
         let is_due = |asked| said.is_none_or(|said| said.has_old_blocks || said.asked < asked);
-        other.id != volume.id
-            && other.encryption.as_ref().is_some_and(|encryption| is_due(encryption.asked))
+        other.id != volume.id && other.key_asked().is_some_and(is_due)
     };
     let pools =
         |volume: &Volume| seen.state.members_of(volume.part.group_id).map(|replica| replica.pool);

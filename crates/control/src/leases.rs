@@ -8,9 +8,7 @@ use std::time::Duration;
 use ballast_api::{rpc, v1 as api};
 use ballast_block::{Epoch, VolumeId};
 use ballast_cluster::leases::LeaseCommand;
-use ballast_cluster::{
-    AcquireLease, Coded, Command, Lease, LeaseMode, LeaseOwner, Volume, VolumePhase,
-};
+use ballast_cluster::{AcquireLease, Coded, Lease, LeaseMode, LeaseOwner, Volume, VolumePhase};
 use ballast_env::planted::PlantedBug;
 use ballast_node::content::{Author, Content};
 use ballast_node::groups::ContentReply;
@@ -229,8 +227,7 @@ impl Control {
 
     async fn grant_lease(&self, acquire: AcquireLease) -> Result<(Volume, Lease)> {
         let host = acquire.host.clone();
-        let volume =
-            self.propose_about_volume(&Command::Lease(LeaseCommand::Acquire(acquire))).await?;
+        let volume = self.propose_about_volume(LeaseCommand::Acquire(acquire)).await?;
         let lease = volume.lease(&host).cloned();
         let lease = lease.ok_or_else(|| RequestError::NotHeard(volume.name.clone()))?;
         // Another host may force the lease away while it is being installed. The volume's group
@@ -256,9 +253,8 @@ impl Control {
     ) -> Result<bool> {
         let held = before.lease(host).map(|lease| lease.epoch);
         let (id, name) = (before.id, host.to_owned());
-        let command =
-            Command::Lease(LeaseCommand::Release { volume: id, host: name, epoch, seen_revision });
-        let volume = self.propose_about_volume(&command).await?;
+        let command = LeaseCommand::Release { volume: id, host: name, epoch, seen_revision };
+        let volume = self.propose_about_volume(command).await?;
         if volume.phase == VolumePhase::Ready {
             let committed = tokio::select! {
                 biased;

@@ -24,6 +24,7 @@ pub mod keys;
 pub mod leases;
 mod monitoring;
 mod nodes;
+mod onsets;
 mod planner;
 mod pools;
 pub mod replicas;

@@ -10,7 +10,7 @@ use ballast_cluster::limits::NOTICE_NAME_BYTES_MAX;
 use ballast_cluster::nodes::in_maintenance;
 use ballast_cluster::notices::Notice;
 use ballast_cluster::volumes::handle;
-use ballast_cluster::{ClusterState, Command, Volume, VolumePhase};
+use ballast_cluster::{ClusterState, Volume, VolumePhase};
 use ballast_node::admin::load::{self, BUCKET_BOUNDS_US, CommandsV1, VolumeLoadV1};
 use ballast_node::groups::Cover;
 use ballast_secure::Role;
@@ -18,7 +18,6 @@ use ballast_secure::Role;
 use crate::control::Node;
 use crate::error::{Result, invalid};
 use crate::report::StatusReport;
-use crate::server::hosts::is_leased;
 use crate::server::{
     ADMINS, ALL_BUT_WORKERS, Audit, Call, Context, Handler, Needs, Origin, ProcessHandler, READERS,
     Route, Routed, Server,
@@ -51,7 +50,7 @@ fn for_host(
     host: &str,
 ) -> api::GetStatusResponse {
     let mut own = BTreeSet::new();
-    for volume in state.volumes().filter(|volume| is_leased(volume, host)) {
+    for volume in state.volumes().filter(|volume| volume.lease(host).is_some()) {
         own.insert(volume.name.clone());
         own.extend(state.replicas_of(volume.part.group_id).map(|replica| replica.pool.to_string()));
     }
@@ -77,7 +76,7 @@ impl Handler for rpc::MuteStatus {
             )));
         }
         let until_ms = if seconds == 0 { 0 } else { cx.env.wall_ms() + u64::from(seconds) * 1000 };
-        cx.decide(Command::Notice(Notice::Mute { code, until_ms })).await?;
+        cx.decide(Notice::Mute { code, until_ms }).await?;
         Ok(api::MuteStatusResponse {})
     }
 }

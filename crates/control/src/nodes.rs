@@ -11,7 +11,7 @@ use ballast_cluster::nodes::{self, Duty, RosterCommand};
 use ballast_cluster::security::{SecurityError, identity_of_node};
 use ballast_cluster::stops::{self, StopCommand};
 use ballast_cluster::volumes::handle;
-use ballast_cluster::{Code, Coded, Command, Node, NodeState, Pool, PoolState};
+use ballast_cluster::{Code, Coded, Node, NodeState, Pool, PoolState};
 use ballast_node::groups::{Cover, NodeReportV1, ReplicaReportV1};
 use ballast_secure::Role;
 
@@ -104,7 +104,7 @@ impl Handler for rpc::CordonNode {
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
         let node = cx.current_node(&request.node).await?;
-        cx.decide(Command::Roster(RosterCommand::Cordon { node, on: request.cordoned })).await?;
+        cx.decide(RosterCommand::Cordon { node, on: request.cordoned }).await?;
         Ok(api::CordonNodeResponse {})
     }
 }
@@ -117,8 +117,7 @@ impl Handler for rpc::DrainNode {
     }
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
-        cx.decide(Command::Roster(RosterCommand::Drain(cx.current_node(&request.node).await?)))
-            .await?;
+        cx.decide(RosterCommand::Drain(cx.current_node(&request.node).await?)).await?;
         Ok(api::DrainNodeResponse {})
     }
 }
@@ -300,15 +299,14 @@ impl Control {
         let lasts_ms = lasts.as_millis() as u64;
         let until_ms = self.env.wall_ms().saturating_add(lasts_ms);
         let seen_revision = seen.state.revision();
-        self.decide(Command::Stop(StopCommand::Grant { nodes, seen_revision, until_ms, lasts_ms }))
-            .await
+        self.decide(StopCommand::Grant { nodes, seen_revision, until_ms, lasts_ms }).await
     }
 
     /// Ends a node's maintenance, if this node knows of one.
     async fn end_maintenance(&self, node: NodeId) -> Result<()> {
         let granted = self.state().node(node).and_then(|node| node.maintenance.clone());
         let Some(until_ms) = granted.map(|maintenance| maintenance.until_ms) else { return Ok(()) };
-        self.decide(Command::Stop(StopCommand::End { node, until_ms })).await
+        self.decide(StopCommand::End { node, until_ms }).await
     }
 
     /// Begins to remove a node, and returns whether that has ended within `patience`. It must have
@@ -329,7 +327,7 @@ impl Control {
         {
             return Err(SecurityError::TooManyRevocations.into());
         }
-        self.decide(Command::Roster(RosterCommand::Leave { node, dead: dead.is_some() })).await?;
+        self.decide(RosterCommand::Leave { node, dead: dead.is_some() }).await?;
         let is_removed = self.until(patience, |state| nodes::is_removed(state, node));
         // This node may hear of its own removal only by being refused.
         let mut stopping = self.stopping.subscribe();
@@ -347,7 +345,8 @@ impl StatusReport {
             NodeState::Registered => api::NodeState::Registered,
             NodeState::Active => api::NodeState::Active,
         };
-        let liveness = match self.node_report(node.id) {
+        let own = self.node_report(node.id);
+        let liveness = match own {
             Some(_) => api::NodeLiveness::Up,
             None => api::NodeLiveness::Down,
         };
@@ -362,10 +361,9 @@ impl StatusReport {
         let (capacity, used) = working.fold((0, 0), |(capacity, used), pool| {
             (capacity + pool.space.capacity_bytes, used + self.used_bytes(pool))
         });
-        let version = self.node_report(node.id).map_or("", |report| &report.version);
-        let pools = self.state.pools_on(node.id).filter(|pool| pool.state != PoolState::Lost);
+        let pools = self.state.pools_on(node.id).filter(|pool| !pool.is_lost());
         let pools = pools.filter(|pool| !self.is_taken_out(pool));
-        let nbd = self.node_report(node.id).into_iter().flat_map(|report| &report.nbd_addresses);
+        let nbd = own.into_iter().flat_map(|report| &report.nbd_addresses);
         api::Node {
             id: node.id.0,
             name: node.name.clone(),
@@ -385,12 +383,9 @@ impl StatusReport {
             draining: node.duty == Duty::Draining,
             leaving: node.duty == Duty::Leaving,
             maintenance_until_ms: node.maintenance.as_ref().map(|maintenance| maintenance.until_ms),
-            version: version.to_owned(),
+            version: own.map_or_default(|report| report.version.clone()),
             nbd_addresses: nbd.filter(|address| !address.starts_with("unix:")).cloned().collect(),
-            nvme_address: self
-                .node_report(node.id)
-                .map_or("", |report| &report.nvme_address)
-                .to_owned(),
+            nvme_address: own.map_or_default(|report| report.nvme_address.clone()),
         }
     }
 }

@@ -11,10 +11,10 @@ use ballast_cluster::health::WatchV1;
 use ballast_cluster::nodes::{Duty, RosterCommand};
 use ballast_cluster::planner::{self, Hold, Move, Turn};
 use ballast_cluster::pools::{DiskChange, PoolCommand};
-use ballast_cluster::replicas::{Motive, moving_with, source_of};
+use ballast_cluster::replicas::{Motive, moving_with, with_sources};
 use ballast_cluster::volumes::{Goal, handle};
 use ballast_cluster::{
-    ClusterState, Command, Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase, domains,
+    ClusterState, Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase, domains,
 };
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
@@ -45,7 +45,7 @@ impl Handler for rpc::PausePlanner {
     }
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
-        cx.decide(Command::Roster(RosterCommand::PausePlanner(request.paused))).await?;
+        cx.decide(RosterCommand::PausePlanner(request.paused)).await?;
         Ok(api::PausePlannerResponse {})
     }
 }
@@ -70,10 +70,8 @@ pub(crate) fn plan_for(
     let drained = optional_node(&seen.state, &request.drain_of)?;
     let retired = drained.zip(request.pool_id.as_ref());
     let retired = retired.map(|(node, id)| find_pool(&seen.state, node, id)).transpose()?;
-    let retire =
-        retired.map(|pool| Command::Pool(PoolCommand::Disk(pool, DiskChange::Retired(true))));
-    if let Some(drain) = retire.or(drained.map(|node| Command::Roster(RosterCommand::Drain(node))))
-    {
+    let retire = retired.map(|pool| PoolCommand::Disk(pool, DiskChange::Retired(true)).into());
+    if let Some(drain) = retire.or(drained.map(|node| RosterCommand::Drain(node).into())) {
         seen.state.apply(drain).into_result()?;
     }
     let mut moves = seen.moves();
@@ -84,8 +82,7 @@ pub(crate) fn plan_for(
     moves.retain(|planned| pool.is_none_or(|pool| planned.concerns(&seen.state, pool)));
     if let Some(name) = given(&request.volume) {
         let own = find_any_volume(&seen.state, name)?;
-        let chain = || std::iter::successors(Some(own), |volume| source_of(&seen.state, volume));
-        moves.retain(|one| chain().any(|volume| volume.id == one.volume));
+        moves.retain(|one| with_sources(&seen.state, own).any(|volume| volume.id == one.volume));
     }
     Ok(seen.plan(&moves))
 }
@@ -327,15 +324,12 @@ fn is_changing(state: &ClusterState, volume: VolumeId) -> bool {
 
 fn in_words(state: &ClusterState, one: &Move) -> String {
     let volume = state.volume(one.volume).expect("the plan is of this state");
-    if one.from.is_none() || one.to.is_none() {
-        let does =
-            if volume.part.change().is_some() { "no longer changes" } else { "begins to change" };
-        return format!(
-            "{}: volume {} {does} its number of replicas",
-            one.motive.name(),
-            handle(volume)
-        );
-    }
+    let subject = format!("{}: volume {}", one.motive.name(), handle(volume));
+    let is_open = volume.part.change().is_some();
+    let (Some(from), Some(to)) = (one.from, one.to) else {
+        let does = if is_open { "no longer changes" } else { "begins to change" };
+        return format!("{subject} {does} its number of replicas");
+    };
     let name = |place: NodeShard| {
         let node = state.node(place.node).map_or("", |node| &node.name);
         match state.pools_on(place.node).all(|pool| pool.shard == place.shard) {
@@ -343,9 +337,8 @@ fn in_words(state: &ClusterState, one: &Move) -> String {
             false => format!("{node} ({})", place.shard),
         }
     };
-    let [from, to] = [one.from, one.to].map(|place| place.map_or_default(name));
-    let does = if volume.part.change().is_some() { "no longer moves" } else { "begins to move" };
-    format!("{}: volume {} {does} from {from} to {to}", one.motive.name(), handle(volume))
+    let does = if is_open { "no longer moves" } else { "begins to move" };
+    format!("{subject} {does} from {} to {}", name(from), name(to))
 }
 
 /// The planner's two clocks: how long peers have been silent, and how long the nodes and their

@@ -7,7 +7,7 @@ use ballast_api::{rpc, v1 as api};
 use ballast_block::{NodeId, PoolId, ShardId};
 use ballast_cluster::health::{AbandonError, Observation};
 use ballast_cluster::pools::{self, DiskChange, PoolCommand};
-use ballast_cluster::{ClusterState, Coded, Command, Pool, PoolState, Reply};
+use ballast_cluster::{ClusterState, Coded, Pool, PoolState, Reply};
 use ballast_secure::Role;
 
 use crate::control::{Control, find_node, optional_node};
@@ -45,8 +45,7 @@ impl Handler for rpc::RetirePool {
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
         let node = cx.current_node(&request.node).await?;
         let pool = find_pool(&cx.state(), node, &request.pool_id)?;
-        cx.decide(Command::Pool(PoolCommand::Disk(pool, DiskChange::Retired(request.retired))))
-            .await?;
+        cx.decide(PoolCommand::Disk(pool, DiskChange::Retired(request.retired))).await?;
         Ok(api::RetirePoolResponse { pool_id: pool.to_string() })
     }
 }
@@ -78,7 +77,7 @@ impl Control {
         force: bool,
     ) -> Result<api::ReplacePoolResponse> {
         let node = seen.check_abandon(pool, force)?.node;
-        let replace = Command::Pool(PoolCommand::Replace { node, pool, guarded: !force });
+        let replace = PoolCommand::Replace { node, pool, guarded: !force };
         let (replacement, without_number) = match self.propose(replace).await? {
             Reply::Replacing { member } => (member.0, false),
             Reply::Abandoned => (0, true),
@@ -134,7 +133,7 @@ pub(crate) fn find_pool(state: &ClusterState, of: NodeId, named: &str) -> Result
     let mut candidates: Vec<PoolId> = Vec::new();
     let shards: BTreeSet<ShardId> = state.pools_on(of).map(|pool| pool.shard).collect();
     for shard in shards {
-        let serves = |pool: &&Pool| pool.state != PoolState::Lost;
+        let serves = |pool: &&Pool| !pool.is_lost();
         let before = candidates.len();
         candidates.extend(state.pools_of(of, shard).filter(serves).map(|pool| pool.id));
         if candidates.len() == before {

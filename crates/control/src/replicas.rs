@@ -269,7 +269,7 @@ impl Control {
             let (command, volume) =
                 plan(known.ok_or(VolumeError::UnknownVolume { volume: id })?).await?;
             let Some(command) = command else { return Ok(volume) };
-            match self.propose_about_volume(&command).await {
+            match self.propose_about_volume(command).await {
                 Err(error) if error.code == Code::Aborted && plans < PLANS_MAX => plans += 1,
                 answer => return answer,
             }
@@ -374,9 +374,7 @@ impl Control {
             let Some(from) = next else { return Ok(()) };
             let found = self.verify(&volume, None, from).await?;
             if let Some((node, why)) = found.left_out.into_iter().next() {
-                let name =
-                    self.state().node(node).map_or(node.to_string(), |node| node.name.clone());
-                return Err(Unverified::Unread(name, why));
+                return Err(Unverified::Unread(self.state().node_name(node), why));
             }
             if !found.unrepaired.is_empty() || !found.differing.is_empty() {
                 return Err(Unverified::Damaged);
@@ -402,11 +400,7 @@ impl Controller for Verifications {
     const SCHEDULE: Schedule = Schedule::on_change(SAFETY_PASS).concurrency(VERIFICATIONS_MAX);
 
     fn all(&self, state: &ClusterState) -> Vec<VolumeId> {
-        state
-            .volumes()
-            .filter(|volume| volume.part.is_verifying())
-            .map(|volume| volume.id)
-            .collect()
+        state.volume_ids(|volume| volume.part.is_verifying())
     }
 
     fn due(&self, old: &ClusterState, new: &ClusterState) -> Vec<VolumeId> {

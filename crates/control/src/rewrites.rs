@@ -12,7 +12,7 @@ use ballast_block::{NodeId, SnapshotId, VolumeId};
 use ballast_cluster::health::Role as RaftRole;
 use ballast_cluster::limits::REWRITE_POOL_PERCENT_MAX;
 use ballast_cluster::snapshots::SnapshotCommand;
-use ballast_cluster::{ClusterState, Command, FlattenVolume, Replica, RollbackVolume, Volume};
+use ballast_cluster::{ClusterState, FlattenVolume, Replica, RollbackVolume, Volume};
 use ballast_node::groups::{Cover, check_room_beside, running_beside};
 use ballast_secure::Role;
 
@@ -94,7 +94,7 @@ impl Control {
         self.read_barrier().await?;
         let (known, to) =
             (self.find_volume(&volume.to_string())?, self.find_snapshot(&request.snapshot)?);
-        let command = Command::Snapshot(SnapshotCommand::RollbackVolume(RollbackVolume {
+        let command = SnapshotCommand::RollbackVolume(RollbackVolume {
             volume,
             snapshot: to.id,
             seen_rollbacks: request.seen_rollbacks.unwrap_or(known.rewrites.rollbacks()),
@@ -102,18 +102,15 @@ impl Control {
             force: request.force,
             skip_damaged: request.skip_damaged,
             at_ms: self.env.wall_ms(),
-        }));
-        if !self.would_change(&command)? {
+        });
+        if !self.would_change(command.clone())? {
             return self.find_volume(&volume.to_string());
         }
-        let writer = match request.force {
+        if request.force {
             // Force ends the session, but the volume must have a leader.
-            true => self.groups.writer_without_lease(&known).await?.and(None),
-            false => self.writer_without_lease(&known).await?,
-        };
-        if let Some(connection) = writer {
-            let (volume, or_else) = (known.name, ", or end its session with `--force`");
-            return Err(RequestError::OpenForWriting { volume, connection, or_else }.into());
+            self.groups.writer_without_lease(&known).await?;
+        } else {
+            self.check_no_writer(&known, ", or end its session with `--force`").await?;
         }
         // One that takes the place of another is the way out of a mixture, so nothing refuses it.
         if known.rewrites.rolling_back().is_none() {
@@ -122,7 +119,7 @@ impl Control {
             }
             self.check_room(&known, to.data_bytes, Some((to.id, request.discard))).await?;
         }
-        self.propose_about_volume(&command).await
+        self.propose_about_volume(command).await
     }
 
     /// Begins to flatten a clone, and returns its record. Changes nothing if it is being flattened,
@@ -131,37 +128,39 @@ impl Control {
         self.read_barrier().await?;
         let known = self.find_volume(&volume.to_string())?;
         let command = |adds_bytes| {
-            Command::Snapshot(SnapshotCommand::FlattenVolume(FlattenVolume {
-                volume,
-                skip_damaged,
-                adds_bytes,
-            }))
+            SnapshotCommand::FlattenVolume(FlattenVolume { volume, skip_damaged, adds_bytes })
         };
-        if !self.would_change(&command(0))? {
+        if !self.would_change(command(0))? {
             return Ok(known);
         }
         let base = known.held().and_then(|id| Some(self.state().snapshot(id)?.1.data_bytes));
         let adds_bytes = self.check_room(&known, base.unwrap_or(0), None).await?;
-        self.propose_about_volume(&command(adds_bytes)).await
+        self.propose_about_volume(command(adds_bytes)).await
     }
 
     /// Tries a command on a copy of the state, so that its refusal comes before any slow check.
-    fn would_change(&self, command: &Command) -> Result<bool> {
+    fn would_change(&self, command: SnapshotCommand) -> Result<bool> {
         let mut copy = self.state().clone();
-        copy.apply(command.clone()).into_result()?;
+        copy.apply(command.into()).into_result()?;
         Ok(copy.revision() > self.state().revision())
     }
 
-    /// The connection of a host that writes to the volume without a lease, in words. Fails if the
-    /// volume has no leader.
-    pub(crate) async fn writer_without_lease(&self, volume: &Volume) -> Result<Option<String>> {
+    /// Fails if a host writes to the volume without a lease, or if the volume has no leader.
+    /// `or_else` adds a remedy to the error.
+    pub(crate) async fn check_no_writer(
+        &self,
+        volume: &Volume,
+        or_else: &'static str,
+    ) -> Result<()> {
         let end = self.env.now().after(LEAVING_MAX);
-        loop {
-            match self.groups.writer_without_lease(volume).await? {
-                Some(_) if self.env.now() < end => self.env.sleep(POLL).await,
-                writer => return Ok(writer),
+        while let Some(connection) = self.groups.writer_without_lease(volume).await? {
+            if self.env.now() >= end {
+                let volume = volume.name.clone();
+                return Err(RequestError::OpenForWriting { volume, connection, or_else }.into());
             }
+            self.env.sleep(POLL).await;
         }
+        Ok(())
     }
 
     /// Fails unless the pools have room for a flatten, or for a rollback to that snapshot which may

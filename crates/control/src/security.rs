@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_api::{rpc, v1 as api};
+use ballast_cluster::Coded;
 use ballast_cluster::health::SecurityV1;
 use ballast_cluster::security::{Revocation, RuleChange, Traffic};
-use ballast_cluster::{Coded, Command};
 use ballast_node::admin::security::Subsystem;
 use ballast_node::security::Caller;
 use ballast_secure::{AUDIT, Identity, Role};
@@ -174,7 +174,7 @@ impl Control {
     /// Requires TLS for some traffic, which closes its plain connections; or ends that.
     pub async fn require_tls(&self, traffic: Traffic, on: bool) -> Result<()> {
         let change = if on { RuleChange::Require(traffic) } else { RuleChange::Allow(traffic) };
-        self.decide(Command::Security(change)).await
+        self.decide(change).await
     }
 
     /// Bars an identity, and closes its connections. Certificates count in seconds, so it returns
@@ -182,7 +182,7 @@ impl Control {
     pub async fn revoke(&self, identity: &Identity) -> Result<()> {
         let revocation = Revocation { at_ms: self.env.wall_ms(), readmitted_from: None };
         let revoke = RuleChange::Revoke { identity: identity.to_string(), revocation };
-        self.decide(Command::Security(revoke)).await?;
+        self.decide(revoke).await?;
         let left_ms = (revocation.next_second() * 1000).saturating_sub(self.env.wall_ms());
         self.env.sleep(Duration::from_millis(left_ms.min(1000))).await;
         Ok(())
@@ -197,7 +197,7 @@ impl Control {
         let Some(known) = known else { return Ok(false) };
         let from = since.or(known.readmitted_from).unwrap_or(known.next_second());
         let readmit = RuleChange::Readmit { identity, revoked_at_ms: known.at_ms, from };
-        self.decide(Command::Security(readmit)).await?;
+        self.decide(readmit).await?;
         Ok(true)
     }
 }

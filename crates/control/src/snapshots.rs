@@ -14,8 +14,8 @@ use ballast_cluster::backups::Id;
 use ballast_cluster::leases::LeaseCommand;
 use ballast_cluster::snapshots::{SnapshotCommand, SnapshotError};
 use ballast_cluster::{
-    CloneVolume, ClusterState, Code, Coded, Command, CreateSnapshot, CreateVolume, Error, Reply,
-    Snapshot, SnapshotLease, SnapshotPhase, Source, Volume, keys, requests,
+    CloneVolume, ClusterState, Code, Coded, Command, CreateSnapshot, CreateVolume, Reply, Snapshot,
+    SnapshotLease, SnapshotPhase, Source, Volume, keys, requests,
 };
 use ballast_env::clock::{Instant, timeout};
 use ballast_secure::Role;
@@ -23,12 +23,12 @@ use futures_util::future::join_all;
 use uuid::Uuid;
 
 use crate::control::{
-    Control, READY_MAX, find_snapshot, find_volume, is_named, optional_request_id, page_length,
+    Control, READY_MAX, find_source, is_named, nonzero, optional_request_id, page_length,
 };
 use crate::error::{
-    LookupError, RequestError, Result, invalid_page_token, snapshot_unknown, unless, volume_unknown,
+    LookupError, Result, invalid_page_token, snapshot_unknown, unless, unreadable, volume_unknown,
 };
-use crate::report::ancestry::{Clones, api_reader};
+use crate::report::ancestry::{api_reader, api_snapshots, clone_names};
 use crate::server::{Audit, CONTROLLERS, Context, Handler, Needs, READERS};
 
 /// Longest wait for a volume's group to delete a snapshot. Timing out is safe: the request
@@ -98,9 +98,7 @@ impl Handler for rpc::GetSnapshot {
     const NEEDS: Needs = Needs::Accepted;
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
-        if request.fresh {
-            cx.read_barrier().await?;
-        }
+        cx.read_barrier_if(request.fresh).await?;
         let found = cx.look_up_snapshot(&request.snapshot).await?;
         let mut snapshot = shown(&cx.state(), &found)?;
         if request.with_space {
@@ -115,9 +113,7 @@ impl Handler for rpc::ListSnapshots {
     const NEEDS: Needs = Needs::Joined;
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
-        if request.fresh {
-            cx.read_barrier().await?;
-        }
+        cx.read_barrier_if(request.fresh).await?;
         let mut page = cx.look_up(|state| page(state, &request)).await?;
         if request.with_space {
             add_space(cx, &mut page.snapshots).await;
@@ -128,7 +124,7 @@ impl Handler for rpc::ListSnapshots {
 
 fn shown(state: &ClusterState, snapshot: &Snapshot) -> Result<api::Snapshot> {
     let volume = state.volume(snapshot.volume).ok_or_else(|| snapshot_unknown(&snapshot.name))?;
-    Ok(Clones::of(state, [snapshot].into_iter()).snapshot(volume, snapshot))
+    Ok(api_snapshots(state, &[(volume, snapshot)]).remove(0))
 }
 
 fn place<'a>(volume: &'a Volume, snapshot: &Snapshot) -> Place<'a> {
@@ -200,14 +196,9 @@ fn page(
         page.push((volume, snapshot));
     }
     let last = rest.next().and(page.last()).map(|(volume, snapshot)| place(volume, snapshot));
-    let token = last.map(token_of);
-    let clones = Clones::of(state, page.iter().map(|(_, snapshot)| *snapshot));
     Ok(api::ListSnapshotsResponse {
-        snapshots: page
-            .iter()
-            .map(|(volume, snapshot)| clones.snapshot(volume, snapshot))
-            .collect(),
-        next_page_token: token.unwrap_or_default(),
+        snapshots: api_snapshots(state, &page),
+        next_page_token: last.map_or_default(token_of),
     })
 }
 
@@ -251,7 +242,7 @@ impl Handler for rpc::DeleteSnapshot {
             let stays = deleted.and_then(|id| state.snapshot(id)).map(|(_, snapshot)| snapshot);
             Ok(api::DeleteSnapshotResponse {
                 deleted: deleted.is_some(),
-                clones: Clones::of(&state, stays.into_iter()).all(),
+                clones: clone_names(&state, stays),
             })
         };
         cx.near(volume, delete).await.inspect(|response| cx.audit.set_changed(response.deleted))
@@ -313,15 +304,15 @@ impl Control {
             self.check_state_room()?;
             absent = self.before_snapshot(volume, ready_max / 2).await;
         }
-        let command = Command::Snapshot(SnapshotCommand::Create(CreateSnapshot {
+        let command = SnapshotCommand::Create(CreateSnapshot {
             volume,
             name: name.to_owned(),
             random: SnapshotId::from_random(self.env.random_16()),
             created_at_ms: self.env.wall_ms(),
             absent,
             request: requests::storable(&self.state(), request),
-        }));
-        let asked = self.propose_about_snapshot(&command).await?;
+        });
+        let asked = self.propose_about_snapshot(command).await?;
         // The reply may be ahead of this node's state.
         let is_over = |state: &ClusterState| {
             let Some(volume) = state.volume(volume) else { return true };
@@ -351,7 +342,7 @@ impl Control {
         let found =
             unless(LookupError::SNAPSHOT_NOT_FOUND, self.look_up_snapshot(name_or_id).await)?;
         let Some(Snapshot { id, volume, .. }) = found else { return Ok(None) };
-        self.decide(Command::Snapshot(SnapshotCommand::Delete { snapshot: id, force })).await?;
+        self.decide(SnapshotCommand::Delete { snapshot: id, force }).await?;
         // Until then it counts against the volume's limit.
         let is_over = |state: &ClusterState| {
             state.snapshot(id).is_none_or(|(_, snapshot)| snapshot.phase != SnapshotPhase::Deleting)
@@ -374,13 +365,8 @@ impl Control {
         let (snapshot, at_ms) = (known.id, self.env.wall_ms());
         let leased = loop {
             let (host, seen_revision) = (host.to_owned(), Some(seen));
-            let command = Command::Lease(LeaseCommand::AcquireSnapshot {
-                snapshot,
-                host,
-                at_ms,
-                seen_revision,
-            });
-            match self.propose_about_snapshot(&command).await {
+            let command = LeaseCommand::AcquireSnapshot { snapshot, host, at_ms, seen_revision };
+            match self.propose_about_snapshot(command).await {
                 Err(error) if error.code == Code::Aborted && self.env.now() < end => {
                     seen = self.state().revision();
                 }
@@ -406,13 +392,7 @@ impl Control {
             known.lease(host).is_some_and(|lease| epoch.is_none_or(|epoch| epoch == lease.epoch));
         let (snapshot, host) = (known.id, host.to_owned());
         let seen_revision = Some(self.state().revision());
-        self.decide(Command::Lease(LeaseCommand::ReleaseSnapshot {
-            snapshot,
-            host,
-            epoch,
-            seen_revision,
-        }))
-        .await?;
+        self.decide(LeaseCommand::ReleaseSnapshot { snapshot, host, epoch, seen_revision }).await?;
         Ok(held)
     }
 
@@ -426,17 +406,7 @@ impl Control {
         (replicas, request): (Option<u32>, Option<Id>),
         end: Instant,
     ) -> Result<Volume> {
-        let CreateVolume {
-            volume,
-            name,
-            size_bytes,
-            preferred,
-            mut absent,
-            disks,
-            key,
-            profile,
-            ..
-        } = new;
+        let (name, mut absent) = (new.name, new.absent);
         let wait_max = end.since(self.env.now()) / 2;
         let source = self.look_up(|state| source_to_clone(state, source, &name)).await?;
         if self.state().volume_by_name(&name).is_none() {
@@ -446,22 +416,22 @@ impl Control {
                 absent.extend(self.before_snapshot(volume, wait_max).await);
             }
         }
-        let command = Command::Snapshot(SnapshotCommand::CloneVolume(CloneVolume {
-            volume,
+        let command = SnapshotCommand::CloneVolume(CloneVolume {
+            volume: new.volume,
             name,
             source,
             random: SnapshotId::from_random(self.env.random_16()),
-            size_bytes: Some(size_bytes).filter(|&bytes| bytes != 0),
+            size_bytes: nonzero(new.size_bytes),
             replicas,
             created_at_ms: self.env.wall_ms(),
-            preferred,
+            preferred: new.preferred,
             absent,
-            disks,
-            key,
-            profile,
+            disks: new.disks,
+            key: new.key,
+            profile: new.profile,
             request: requests::storable(&self.state(), request),
-        }));
-        let clone = self.propose_about_volume(&command).await?;
+        });
+        let clone = self.propose_about_volume(command).await?;
         let awaited = clone.held().filter(|_| clone.awaits_cut());
         if let Some(parent) = awaited.and_then(|id| Some(self.state().snapshot(id)?.0.id)) {
             let is_cut =
@@ -483,14 +453,9 @@ impl Control {
             keys::is_in_doubt(state, volume).then(|| (volume.id, volume.name.clone()))
         };
         let Some((id, name)) = in_doubt(&self.state()) else { return Ok(()) };
-        match self.until_snapshots(id, limit, |state| in_doubt(state).is_none()).await {
-            true => Ok(()),
-            false => Err(RequestError::NoReadableReplica(
-                name,
-                "it has had no leader since a recovery".into(),
-            )
-            .into()),
-        }
+        self.until_snapshots(id, limit, |state| in_doubt(state).is_none())
+            .await
+            .ok_or_else(|| unreadable(&name, "it has had no leader since a recovery"))
     }
 
     /// The bytes that each snapshot of a volume needs, and no newer snapshot nor the volume itself.
@@ -503,13 +468,15 @@ impl Control {
             return Ok(BTreeMap::new());
         }
         let bytes = self.groups.snapshot_bytes(known.part.group_id).await;
-        bytes.map_err(|reasons| Error::from(RequestError::NoReadableReplica(known.name, reasons)))
+        bytes.map_err(|reasons| unreadable(&known.name, reasons))
     }
 
-    async fn propose_about_snapshot(&self, command: &Command) -> Result<Snapshot> {
-        match self.propose(command.clone()).await? {
+    async fn propose_about_snapshot(&self, command: impl Into<Command>) -> Result<Snapshot> {
+        let command = command.into();
+        let name = command.name();
+        match self.propose(command).await? {
             Reply::Snapshot(snapshot) => Ok(snapshot),
-            reply => unreachable!("{command} was answered {reply:?}"),
+            reply => unreachable!("{name} was answered {reply:?}"),
         }
     }
 }
@@ -526,14 +493,9 @@ fn volume_to_cut(state: &ClusterState, volume: &str, name: &str) -> Result<Volum
 /// The source that a request for the clone `name` means. A deleted one counts only if that clone
 /// was made from it.
 fn source_to_clone(state: &ClusterState, asked: &NamedSource, name: &str) -> Result<Source> {
-    let found = match asked {
-        NamedSource::Snapshot(asked) => {
-            find_snapshot(state, asked).map(|(_, snapshot)| Source::Snapshot(snapshot.id))
-        }
-        NamedSource::Volume(asked) => {
-            find_volume(state, asked).map(|volume| Source::Volume(volume.id))
-        }
-    };
+    let found = find_source(state, asked).map(|(volume, snapshot)| {
+        snapshot.map_or(Source::Volume(volume.id), |snapshot| Source::Snapshot(snapshot.id))
+    });
     found.or_else(|unknown| {
         let ancestry = state.volume_by_name(name).and_then(|clone| clone.ancestry.as_ref());
         let ancestry = ancestry.filter(|ancestry| match (asked, ancestry.source) {

@@ -8,7 +8,7 @@ use ballast_api::{rpc, v1 as api};
 use ballast_block::VolumeId;
 use ballast_block::attributes::Attribute;
 use ballast_cluster::trash::{self, Elapsed, TrashCommand, TrashError};
-use ballast_cluster::{ClusterState, Command, Volume};
+use ballast_cluster::{ClusterState, Volume};
 use ballast_node::controller::{Controller, Requeue, Schedule};
 use ballast_node::groups::Cover;
 use ballast_secure::Role;
@@ -95,7 +95,7 @@ impl Handler for rpc::SetKeepDeleted {
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
         let seconds = Attribute::KeepDeleted.parse(&request.time).map_err(invalid)?;
-        cx.decide(Command::Trash(TrashCommand::KeepAll(seconds.unwrap_or(0)))).await?;
+        cx.decide(TrashCommand::KeepAll(seconds.unwrap_or(0))).await?;
         Ok(api::SetKeepDeletedResponse {})
     }
 }
@@ -120,7 +120,7 @@ impl Control {
                 return self.find_volume(name_or_id).ok().filter(is_restored).ok_or(error);
             }
         };
-        self.propose_about_volume(&Command::Trash(restore)).await
+        self.propose_about_volume(restore).await
     }
 
     /// Deletes a volume in the trash for good. Returns its id, if there was one and it is gone.
@@ -131,7 +131,7 @@ impl Control {
         let Some((volume, deleted_at)) = unless(TrashError::NOT_IN_TRASH, found)? else {
             return Ok(None);
         };
-        self.decide(Command::Trash(TrashCommand::Purge { volume, deleted_at })).await?;
+        self.decide(TrashCommand::Purge { volume, deleted_at }).await?;
         Ok(trash::is_purged(&self.state(), volume).then_some(volume))
     }
 }
@@ -169,7 +169,7 @@ async fn commit(control: &Control, due: &[(Elapsed, u64)], recorder: &mut Record
     );
     let count = TrashCommand::Count(due.iter().map(|&(elapsed, _)| elapsed).collect());
     // The next round tries again.
-    let _ = control.decide(Command::Trash(count)).await;
+    let _ = control.decide(count).await;
     for (id, name) in over {
         if trash::is_purged(&control.state(), id) {
             recorder

@@ -2,16 +2,16 @@
 
 use ballast_api::{rpc, v1 as api};
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_cluster::{ClusterState, Code, Coded, Error, Snapshot, SnapshotPhase, Volume};
+use ballast_cluster::{ClusterState, Code, Coded, Snapshot, SnapshotPhase, Volume};
 use ballast_node::groups::Cover;
 use ballast_node::repair::{Difference, Layer, Side, Verified};
 use ballast_secure::Role;
 
 use crate::control::Control;
-use crate::error::{RequestError, Result};
+use crate::error::{Result, unreadable};
 use crate::report::ancestry::label;
 use crate::server::{ADMINS, Context, Handler};
-use crate::status::all_maps_are_damaged;
+use crate::status::volumes::all_maps_are_damaged;
 
 #[derive(Debug, thiserror::Error, Coded)]
 #[code(FailedPrecondition)]
@@ -81,7 +81,7 @@ impl Control {
         snapshot: Option<&Snapshot>,
         from: u64,
     ) -> Result<Verified> {
-        let not_read = |why| Error::from(RequestError::NoReadableReplica(volume.name.clone(), why));
+        let not_read = |why: String| unreadable(&volume.name, why);
         let layers = layers(&self.state(), volume, snapshot).map_err(not_read)?;
         self.repair.verify(&layers, from).await.map_err(not_read)
     }

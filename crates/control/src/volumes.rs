@@ -24,8 +24,7 @@ use ballast_node::peers::redirect::Redirect;
 use ballast_secure::Role;
 
 use crate::control::{
-    Control, READY_MAX, find_node, find_snapshot, find_volume, given, optional_request_id,
-    page_length,
+    Control, READY_MAX, find_node, find_source, given, nonzero, optional_request_id, page_length,
 };
 use crate::error::{
     LookupError, RequestError, Result, invalid, invalid_page_token, node_unknown, unless,
@@ -33,14 +32,14 @@ use crate::error::{
 };
 
 use crate::report::ancestry::{
-    Clones, api_origin, api_progress, api_rollback, listed, shared_bytes,
+    api_origin, api_progress, api_rollback, clone_names, listed, shared_bytes,
 };
 use crate::report::{StatusReport, count};
 use crate::server::{
     ADMINS, ALL_BUT_WORKERS, Audit, CONTROLLERS, CONTROLLERS_AND_HOSTS, Context, Handler, Needs,
     READERS,
 };
-use crate::status::conditions;
+use crate::status::volumes::{conditions, health};
 
 /// Replicas of a volume when the request names no number.
 pub(crate) const REPLICAS_DEFAULT: u32 = 3;
@@ -156,7 +155,8 @@ impl Control {
                 // A repeated request needs no source.
                 Some(_) if state.volume_by_name(name).is_some() => return Ok(()),
                 Some(source) => {
-                    let (volume, bytes) = find_source(state, source)?;
+                    let (volume, snapshot) = find_source(state, source)?;
+                    let bytes = snapshot.map_or(volume.size_bytes, |snapshot| snapshot.size_bytes);
                     (bytes, volume.replica_count)
                 }
             };
@@ -179,7 +179,7 @@ impl Control {
                 if self.state().volume_by_name(name).is_none() {
                     self.check_state_room()?;
                 }
-                self.propose_about_volume(&Command::Volume(VolumeCommand::Create(new))).await?
+                self.propose_about_volume(VolumeCommand::Create(new)).await?
             }
         };
         self.until_ready(&volume, end).await
@@ -216,25 +216,8 @@ impl Control {
     }
 }
 
-/// A number in a request, in which 0 means none.
-pub(crate) fn nonzero<T: Default + PartialEq>(number: T) -> Option<T> {
-    (number != T::default()).then_some(number)
-}
-
 fn source_of(request: &api::CreateVolumeRequest) -> Option<&NamedSource> {
     request.source.as_ref()?.source.as_ref()
-}
-
-/// The volume that a clone's source belongs to, and the source's size in bytes.
-fn find_source<'a>(state: &'a ClusterState, source: &NamedSource) -> Result<(&'a Volume, u64)> {
-    match source {
-        NamedSource::Snapshot(name) => {
-            find_snapshot(state, name).map(|(volume, snapshot)| (volume, snapshot.size_bytes))
-        }
-        NamedSource::Volume(name) => {
-            find_volume(state, name).map(|volume| (volume, volume.size_bytes))
-        }
-    }
 }
 
 /// A new replay copy is read in its source's place, so it gets that one's limits.
@@ -264,15 +247,13 @@ impl Handler for rpc::GetVolume {
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
         let name = &request.volume;
-        if request.fresh {
-            cx.read_barrier().await?;
-        }
+        cx.read_barrier_if(request.fresh).await?;
         let found = cx.look_up_any_volume(name).await?;
         if !cx.may_see(found.id).await? {
             return existence(&found, name);
         }
         // While a volume's clones move, their progress is its own.
-        let cover = match found.part.change().map(|change| change.stage) {
+        let cover = match found.part.stage() {
             Some(Stage::MovingClones) => Cover::All,
             _ => Cover::Group(found.part.group_id),
         };
@@ -399,8 +380,8 @@ impl Control {
         })
         .await?;
         let volume = self.look_up_volume(name_or_id).await?.id;
-        let command = Command::Volume(VolumeCommand::Resize { volume, size_bytes });
-        let grown = self.propose_about_volume(&command).await?;
+        let command = VolumeCommand::Resize { volume, size_bytes };
+        let grown = self.propose_about_volume(command).await?;
         self.commit_to_group(&grown, None).await?;
         Ok(grown)
     }
@@ -437,7 +418,7 @@ impl Handler for rpc::ModifyVolume {
             .map_err(|error| Error { code: Code::FailedPrecondition, ..error.into() })?;
         cx.read_barrier().await?;
         let command = modify_command(&cx.state(), before.id, to);
-        let after = cx.propose_about_volume(&command).await?;
+        let after = cx.propose_about_volume(command).await?;
         cx.audit.set_changed(after.modified_at != before.modified_at);
         Ok(api::ModifyVolumeResponse { volume: cx.show_volume(&after).await })
     }
@@ -453,11 +434,7 @@ fn modification(request: &api::ModifyVolumeRequest) -> Result<Modification, Attr
 
 /// Stores a modification, all or nothing. The planner does the copying.
 pub(crate) fn modify_command(state: &ClusterState, volume: VolumeId, to: Modification) -> Command {
-    Command::Volume(VolumeCommand::Modify(ModifyVolume {
-        volume,
-        seen_revision: state.revision(),
-        to,
-    }))
+    VolumeCommand::Modify(ModifyVolume { volume, seen_revision: state.revision(), to }).into()
 }
 
 impl Handler for rpc::DeleteVolume {
@@ -504,12 +481,9 @@ impl Control {
         if volume.phase_for_users() != VolumePhase::Ready || volume.is_deleted() {
             return Ok(());
         }
-        match timeout(&self.env, WRITER_ASKED_MAX, self.writer_without_lease(volume)).await {
-            Some(Ok(Some(connection))) => {
-                let or_else = ", or fence it with `ballastctl volume attach` and `volume detach`";
-                let volume = volume.name.clone();
-                Err(RequestError::OpenForWriting { volume, connection, or_else }.into())
-            }
+        let or_else = ", or fence it with `ballastctl volume attach` and `volume detach`";
+        match timeout(&self.env, WRITER_ASKED_MAX, self.check_no_writer(volume, or_else)).await {
+            Some(Err(error)) if error.is(RequestError::OPEN_FOR_WRITING) => Err(error),
             _ => Ok(()),
         }
     }
@@ -519,7 +493,7 @@ impl Control {
     pub async fn delete_volume(&self, name_or_id: &str) -> Result<bool> {
         let found = unless(LookupError::VOLUME_NOT_FOUND, self.look_up_volume(name_or_id).await)?;
         let Some(volume) = found else { return Ok(false) };
-        self.decide(Command::Volume(VolumeCommand::Delete { volume: volume.id })).await?;
+        self.decide(VolumeCommand::Delete { volume: volume.id }).await?;
         Ok(volume.phase != VolumePhase::Deleting)
     }
 }
@@ -530,7 +504,7 @@ pub(crate) fn remains(state: &ClusterState, id: VolumeId) -> api::DeleteVolumeRe
     api::DeleteVolumeResponse {
         deleted: true,
         snapshots: count(stays.map_or(0, listed)),
-        clones: Clones::of(state, stays.iter().flat_map(|volume| volume.snapshots.iter())).all(),
+        clones: clone_names(state, stays.iter().flat_map(|volume| volume.snapshots.iter())),
         kept_seconds: stays
             .and_then(|volume| volume.trashed)
             .map_or(0, |trashed| trashed.left_seconds),
@@ -569,7 +543,7 @@ impl Control {
     pub async fn move_leader(&self, name_or_id: &str, node: NodeId) -> Result<()> {
         let volume = self.look_up_any_volume(name_or_id).await?;
         let group_id = volume.part.group_id;
-        let has_replica = || self.state().replicas_of(group_id).any(|replica| replica.node == node);
+        let has_replica = || self.state().has_replica_on(&volume.part, node);
         if !has_replica() {
             // A move may just have ended.
             self.read_barrier().await?;
@@ -630,7 +604,7 @@ impl Control {
         if node.or(volume.chosen_leader).is_none() {
             return Ok(());
         }
-        self.decide(Command::Stop(StopCommand::ChooseLeader { volume: volume.id, node })).await
+        self.decide(StopCommand::ChooseLeader { volume: volume.id, node }).await
     }
 
     async fn ask_to_move(
@@ -671,7 +645,7 @@ impl Context {
 impl StatusReport {
     /// A volume, and what is wrong with it.
     pub(crate) fn volume(&self, volume: &Volume) -> api::Volume {
-        self.volume_with(volume, conditions::of_volume(self, volume))
+        self.volume_with(volume, conditions(self, volume))
     }
 
     pub(crate) fn volume_with(
@@ -700,7 +674,7 @@ impl StatusReport {
             family: volume.part.group_id.0,
             created_at_ms: volume.created_at_ms,
             leader_node: leader.map_or(0, |(node, _)| node.0),
-            health: conditions::health(volume, &conditions).into(),
+            health: health(volume, &conditions).into(),
             conditions,
             shard: volume.part.shard.0,
             leases: volume.leases.iter().map(lease).collect(),

@@ -20,6 +20,7 @@ use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
 use ballast_node::controller::{Controller, Requeue, Schedule};
 
+use super::backup_job;
 use crate::control::Control;
 
 /// A series without a job for so long gets one, which checks it and frees deleted backups. It is
@@ -103,8 +104,7 @@ async fn run_schedules(control: &Control) {
 
 fn expired_snapshots(control: &Control, rounds: &mut Rounds) -> Vec<Command> {
     let state = control.state();
-    let has_some =
-        state.backups().schedules().values().any(|schedule| schedule.repository.is_none());
+    let has_some = state.backups().snapshot_schedules().next().is_some();
     if !has_some || rounds.tidy_at == Some(state.revision()) {
         return Vec::new();
     }
@@ -112,8 +112,7 @@ fn expired_snapshots(control: &Control, rounds: &mut Rounds) -> Vec<Command> {
     let single = volumes.flat_map(|volume| schedules::expired(&state, volume));
     let single = single
         .map(|snapshot| Command::Snapshot(SnapshotCommand::Delete { snapshot, force: false }));
-    let of_snapshots =
-        state.backups().schedules().values().filter(|schedule| schedule.repository.is_none());
+    let of_snapshots = state.backups().snapshot_schedules();
     let groups = of_snapshots.flat_map(|schedule| together::expired(&state, schedule));
     let groups = groups.map(|id| SnapshotGroupCommand::Delete(Delete { id, force: false }).into());
     let commands = Vec::from_iter(single.chain(groups).take(BACKUP_UPKEEP_COMMANDS_MAX));
@@ -143,10 +142,8 @@ fn failed_takeovers(control: &Control) -> Vec<Command> {
     let busy = BTreeSet::from_iter(state.backups().open().filter_map(|job| job.volume));
     let idle = standby::takeovers(&state).filter(|(volume, _)| !busy.contains(&volume.id));
     let ask = idle.take(BACKUP_UPKEEP_COMMANDS_MAX).map(|(volume, series)| {
-        let work = Work::Backup(BackupWork::default());
-        let job =
-            Job::new(control.new_id(), series.repository.clone(), work, control.env.wall_ms());
-        let job = Job { volume: Some(volume.id), ..job };
+        let to = series.repository.clone();
+        let job = backup_job(control, control.new_id(), volume.id, to, BackupWork::default());
         Ask { job, absent: control.absent(), begins_anew: false }
     });
     ask.map(|ask| BackupCommand::Ask(ask).into()).collect()
@@ -156,8 +153,7 @@ fn failed_takeovers(control: &Control) -> Vec<Command> {
 async fn settled_doubt(control: &Control, turn: u64) -> Option<Command> {
     let (job, volume): (Job, Volume) = {
         let state = control.state();
-        let is_in_doubt = |job: &&Job| job.restore().is_some_and(|restore| restore.is_in_doubt);
-        let all = Vec::from_iter(state.backups().open().filter(is_in_doubt));
+        let all = Vec::from_iter(state.backups().open().filter(|job| job.is_in_doubt()));
         let job = all[(turn as usize).checked_rem(all.len())?];
         (job.clone(), state.volume(job.volume?)?.clone())
     };

@@ -73,7 +73,7 @@ async fn await_job(control: &Control, number: u64, wait: Duration) -> Result<Job
 pub async fn cancel(control: &Control, number: u64) -> Result<Job> {
     await_job(control, number, Duration::ZERO).await?;
     let finish = Finish::new(number, Outcome::Cancelled, Some(control.env.wall_ms()), "");
-    control.decide(BackupCommand::Finish(finish).into()).await?;
+    control.decide(BackupCommand::Finish(finish)).await?;
     await_job(control, number, Duration::ZERO).await
 }
 
@@ -117,8 +117,7 @@ fn no_worker(control: &Control, job: &Job) -> Option<String> {
 fn full_pool(state: &ClusterState, job: &Job) -> Option<String> {
     let volume = state.volume(job.volume.filter(|_| job.fills())?)?;
     let mut pools = state.pools_under(&volume.part);
-    let full = pools
-        .find(|pool| pool.space.used_bytes > pool.space.capacity_bytes / 100 * FULL_PERCENT)?;
+    let full = pools.find(|pool| pool.space.used_bytes > pool.space.share(FULL_PERCENT))?;
     Some(format!(
         "a pool of {} is full, or nearly so: see `ballastctl status`",
         state.node(full.node)?.name
@@ -133,18 +132,17 @@ fn note(progress: &Progress, state: api::JobState) -> String {
 }
 
 fn job(job: Job) -> api::Job {
-    let (kind, schedule, backup) = match &job.work {
-        Work::Backup(work) => ("backup", work.schedule.clone(), job.end.and_then(|end| end.backup)),
-        Work::Restore(work) if work.tested_by.is_some() => {
-            ("restore-test", String::new(), Some(work.backup))
-        }
-        Work::Restore(work) => ("restore", String::new(), Some(work.backup)),
-        Work::Edit(work) if work.edit == Edit::Undelete => ("undelete", String::new(), None),
-        Work::Edit(_) => ("delete", String::new(), None),
-        Work::Check(work) => (if work.is_whole { "verify" } else { "check" }, String::new(), None),
-        Work::Follow(work) => ("follow", String::new(), Some(work.backup)),
-        Work::Promote => ("promote", String::new(), None),
+    let (kind, backup) = match &job.work {
+        Work::Backup(_) => ("backup", job.end.and_then(|end| end.backup)),
+        Work::Restore(work) if work.tested_by.is_some() => ("restore-test", Some(work.backup)),
+        Work::Restore(work) => ("restore", Some(work.backup)),
+        Work::Edit(work) if work.edit == Edit::Undelete => ("undelete", None),
+        Work::Edit(_) => ("delete", None),
+        Work::Check(work) => (if work.is_whole { "verify" } else { "check" }, None),
+        Work::Follow(work) => ("follow", Some(work.backup)),
+        Work::Promote => ("promote", None),
     };
+    let schedule = job.backup().map_or_default(|work| work.schedule.clone());
     let state = match job.end.map(|end| end.outcome) {
         None if job.holder.is_none() => api::JobState::Waiting,
         None => api::JobState::Running,

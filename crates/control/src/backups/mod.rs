@@ -4,8 +4,6 @@
 //! The `cluster` crate decides. What a repository holds, only a worker knows, so the node asks one.
 //! Everything here runs on shard 0, except a worker's calls about blocks.
 
-mod blocks;
-mod error;
 pub(crate) mod housekeeping;
 pub mod jobs;
 mod named;
@@ -19,12 +17,14 @@ use std::time::Duration;
 
 use ballast_api::v1::volume_source::Source as NamedSource;
 use ballast_api::{rpc, v1 as api};
-use ballast_cluster::backups::Handle;
+use ballast_block::show::show_size;
+use ballast_block::{IoError, SnapshotId, VolumeId};
 use ballast_cluster::backups::protocol::{ListedBackup, ListedSeries, Listing, Purpose, Question};
 use ballast_cluster::backups::{
-    Ask, BackupCommand, BackupWork, CheckWork, Edit, EditWork, Id, Job, Repository, Work,
+    Ask, BackupCommand, BackupWork, CheckWork, Edit, EditWork, Handle, Id, Job, Repository, Work,
 };
-use ballast_cluster::{ClusterState, Volume};
+use ballast_cluster::limits::JOB_CALL_BLOCKS_MAX;
+use ballast_cluster::{ClusterState, Coded, Volume};
 use ballast_secure::Role;
 
 use self::jobs::job_response;
@@ -32,10 +32,98 @@ use crate::control::{Control, given, parse_id};
 use crate::error::{Result, invalid};
 use crate::server::{ADMINS, Audit, CONTROLLERS, Context, Handler, Needs, READERS};
 
-pub use self::error::BackupCallError;
-
 /// Longest wait for a new backup's cut.
 const CUT_MAX: Duration = Duration::from_secs(10);
+
+/// Why a request about backups was not carried out, where the cluster has not refused it.
+#[derive(Debug, thiserror::Error, Coded)]
+#[code(FailedPrecondition)]
+pub enum BackupCallError {
+    #[error("{}", match &.0[..] {
+        [] => "the cluster knows no repository: start a worker, which tells it of its own \
+               (`ballast-backup run`, docs/guide/backups.md)".to_owned(),
+        all => format!("say which repository: {}", all.join(", ")),
+    })]
+    RepositoryNotNamed(Vec<String>),
+    #[error(
+        "name the repository and the volume, as in offsite/db@latest: see `ballastctl backup list`"
+    )]
+    #[code(InvalidArgument)]
+    BackupNameIncomplete,
+
+    #[error("repository {0}: {1}")]
+    StoreFailed(String, String),
+    #[error("{0}")]
+    #[code(NotFound)]
+    BackupNotFound(String),
+    #[error(
+        "this cluster has not made the backups of {0:?}, and another may still need them: delete \
+         them there, or give --force"
+    )]
+    BackupsOfOtherCluster(String),
+    #[error("the backup needs a volume of at least {}: leave the size out", show_size(*least))]
+    #[code(OutOfRange)]
+    VolumeTooSmallForBackup { least: u64 },
+    #[error(
+        "job {job} is asked for, but its volume has no quorum of replicas and is not cut yet, so \
+         later writes may be in the backup: check the volume's nodes"
+    )]
+    #[code(Unavailable)]
+    BackupSnapshotNotTakenYet { job: u64 },
+    #[error(
+        "the snapshot is older than the volume's last backup there, so its changes are not known: \
+         back it up with --new-series, or back up a clone of it"
+    )]
+    // A worker gives its job up for good on this code.
+    #[code(OutOfRange)]
+    SnapshotOlderThanLastBackup,
+    #[error("{0:?} has no backup that is whole: see `ballastctl backup list`")]
+    NoIntactBackup(String),
+    #[error(
+        "the backups are of an encrypted volume, and {0:?} is not: encrypt it with `ballastctl \
+         volume rekey`, or give --plain"
+    )]
+    StandbyWouldBePlain(String),
+    #[error("{}", match is_demoted {
+        false => format!(
+            "the newest backup for {volume:?} is not final, so another volume may still be written: \
+             run `ballastctl volume demote` at its site. If you have, then another standby was \
+             promoted first, or a new series was begun: see `ballastctl backup list`. Give --force \
+             only if that site is lost"
+        ),
+        true => format!(
+            "another volume was promoted since {volume:?} was demoted: `ballastctl volume follow` \
+             makes this one its standby. If that site is lost, give --force"
+        ),
+    })]
+    BackupNotFinal { volume: String, is_demoted: bool },
+    #[error(
+        "another volume has made backups since {0:?} was demoted: have this one take them by \
+         `ballastctl volume follow`, and then promote it"
+    )]
+    SeriesMovedOn(String),
+    #[error(
+        "the standby has backup {has}, and the newest whole one in the repository is {newest}. It \
+         waits for a newer one; `ballastctl volume follow {volume} {series}` lets it go back"
+    )]
+    StandbyIsNewer { volume: String, series: String, has: u32, newest: u32 },
+    #[error(
+        "the backups of {series:?} were never those of volume {volume:?}, and would replace all \
+         that it holds: check both names, or give --replace"
+    )]
+    SeriesUnrelated { volume: String, series: String },
+    #[error("this node has not heard of the job yet")]
+    #[code(Unavailable)]
+    JobNotHeard,
+    #[error(
+        "the worker's call is damaged, is not for its job, or has more than {JOB_CALL_BLOCKS_MAX} blocks"
+    )]
+    #[code(InvalidArgument)]
+    WorkerCallInvalid,
+    #[error("volume {0:?} can't be {1} now ({2}): see `ballastctl status`")]
+    #[code(Unavailable)]
+    JobIoFailed(String, &'static str, IoError),
+}
 
 impl Handler for rpc::CreateBackup {
     const ROLES: &[Role] = CONTROLLERS;
@@ -152,7 +240,7 @@ impl Handler for rpc::ForgetRepository {
         cx.read_barrier().await?;
         let known = cx.state().backups().repository(&name).ok();
         if let Some(id) = known {
-            cx.decide(BackupCommand::Forget(Repository { name, id }).into()).await?;
+            cx.decide(BackupCommand::Forget(Repository { name, id })).await?;
         }
         cx.audit.set_changed(known.is_some());
         Ok(api::ExistedResponse { existed: known.is_some() })
@@ -183,13 +271,20 @@ async fn job_of_request(control: &Control, id: Id) -> Result<Option<Job>> {
     Ok(control.state().backups().job_of_request(id).cloned())
 }
 
-async fn ask(control: &Control, job: Job, begins_anew: bool) -> Result<Job> {
-    let id = job.id;
-    control
-        .decide(BackupCommand::Ask(Ask { job, absent: control.absent(), begins_anew }).into())
-        .await?;
+/// The job that this node has just had the cluster make for a request.
+fn job_just_made(control: &Control, id: Id) -> Result<Job> {
     let made = control.state().backups().job_of_request(id).cloned();
     made.ok_or(BackupCallError::JobNotHeard.into())
+}
+
+async fn ask(control: &Control, job: Job, begins_anew: bool) -> Result<Job> {
+    let id = job.id;
+    control.decide(BackupCommand::Ask(Ask { job, absent: control.absent(), begins_anew })).await?;
+    job_just_made(control, id)
+}
+
+fn backup_job(control: &Control, id: Id, volume: VolumeId, to: String, work: BackupWork) -> Job {
+    Job { volume: Some(volume), ..Job::new(id, to, Work::Backup(work), control.env.wall_ms()) }
 }
 
 /// Asks for a backup, and waits for its cut: the backup has every write that was acknowledged
@@ -215,25 +310,27 @@ pub async fn back_up(
             if snapshot.is_none() {
                 control.before_snapshot(volume, CUT_MAX).await;
             }
-            let work = Work::Backup(BackupWork { snapshot, ..BackupWork::default() });
-            let job = Job {
-                volume: Some(volume),
-                ..Job::new(id, repository, work, control.env.wall_ms())
-            };
-            ask(control, job, begins_anew).await?
+            let work = BackupWork { snapshot, ..BackupWork::default() };
+            ask(control, backup_job(control, id, volume, repository, work), begins_anew).await?
         }
     };
-    match until_cut(control, &job).await {
-        true => Ok(job),
-        false => Err(BackupCallError::BackupSnapshotNotTakenYet { job: job.number }.into()),
-    }
+    let not_taken = BackupCallError::BackupSnapshotNotTakenYet { job: job.number };
+    until_cut(control, &job).await.then_some(job).ok_or_else(|| not_taken.into())
 }
 
 async fn until_cut(control: &Control, job: &Job) -> bool {
-    let is_cut = |state: &ClusterState| job.snapshot().is_none_or(|id| !state.is_cutting(id));
-    let volume = job.volume.unwrap_or_default();
-    let is_cut_already = is_cut(&control.state());
-    is_cut_already || control.until_snapshots(volume, CUT_MAX, is_cut).await
+    let is_cutting = job.snapshot().is_some_and(|id| control.state().is_cutting(id));
+    !is_cutting || until_taken(control, job.volume.unwrap_or_default(), |_| job.snapshot()).await
+}
+
+/// Waits until the volume's `snapshot` is taken, if there is one. Returns whether it is.
+async fn until_taken(
+    control: &Control,
+    volume: VolumeId,
+    snapshot: impl Fn(&ClusterState) -> Option<SnapshotId>,
+) -> bool {
+    let is_taken = |state: &ClusterState| snapshot(state).is_none_or(|id| !state.is_cutting(id));
+    control.until_snapshots(volume, CUT_MAX, is_taken).await
 }
 
 /// Asks a worker which backups `named` names: `REPOSITORY/NAME@WHICH`, or a start of that. Returns
@@ -344,7 +441,7 @@ fn page((repository, id): (&str, Id), listing: Listing) -> api::ListBackupsRespo
         schedule: backup.schedule.clone(),
         encrypted: backup.cut.is_encrypted,
         claim: backup.cut.claim.clone(),
-        handle: backup.snapshot.map_or(String::new(), |snapshot| {
+        handle: backup.snapshot.map_or_default(|snapshot| {
             Handle { repository: id, series: series.id, snapshot }.to_string()
         }),
         is_final: backup.is_final,

@@ -4,15 +4,13 @@
 use ballast_api::{rpc, v1 as api};
 use ballast_cluster::backups::protocol::{ListedBackup, ListedSeries, Purpose};
 use ballast_cluster::backups::{
-    Ask, BackupCommand, BackupError, BackupWork, Edit, Handle, Job, NamedBackup, Outcome, Release,
-    Work,
+    Ask, BackupCommand, BackupError, BackupWork, Edit, Handle, NamedBackup, Outcome, Release,
 };
 use ballast_cluster::{Code, Error};
 use ballast_secure::Role;
 
 use super::jobs::show_jobs;
-use super::{CUT_MAX, one_series, repository, until_cut};
-use crate::backups::error::BackupCallError;
+use super::{BackupCallError, CUT_MAX, backup_job, one_series, repository, until_cut};
 use crate::control::Control;
 use crate::control::workers::WorkerError;
 use crate::error::{Result, invalid, unless};
@@ -123,11 +121,10 @@ async fn ask(control: &Control, name: &str, volume: &str, repository: String) ->
     let volume = control.find_volume(volume)?.id;
     control.check_state_room()?;
     control.before_snapshot(volume, CUT_MAX).await;
-    let work = Work::Backup(BackupWork { name: Some(name.to_owned()), ..Default::default() });
-    let job = Job::new(control.new_id(), repository, work, control.env.wall_ms());
-    let job = Job { volume: Some(volume), ..job };
+    let work = BackupWork { name: Some(name.to_owned()), ..Default::default() };
+    let job = backup_job(control, control.new_id(), volume, repository, work);
     let ask = Ask { job, absent: control.absent(), begins_anew: false };
-    control.decide(BackupCommand::Ask(ask).into()).await
+    control.decide(BackupCommand::Ask(ask)).await
 }
 
 async fn own(control: &Control, handle: Handle) -> Result<Option<NamedBackup>> {
@@ -161,7 +158,7 @@ async fn find(control: &Control, handle: Handle) -> Result<NamedBackup> {
 async fn delete(control: &Control, handle: Handle) -> Result<bool> {
     if own(control, handle).await?.is_some() {
         let release = Release { handle, job: control.new_id(), at_ms: control.env.wall_ms() };
-        return control.decide(BackupCommand::Release(release).into()).await.map(|()| true);
+        return control.decide(BackupCommand::Release(release)).await.map(|()| true);
     }
     let asked =
         super::edit(control, control.new_id(), &handle.to_string(), Edit::Delete, false).await;

@@ -71,9 +71,7 @@ async fn adopt(control: &Control, repository: &str) -> Result<()> {
             {
                 control.check_state_room()?;
                 let series = Series { repository: repository.to_owned(), id, ..Series::default() };
-                control
-                    .decide(BackupCommand::Adopt(Orphan { volume, name, series }).into())
-                    .await?;
+                control.decide(BackupCommand::Adopt(Orphan { volume, name, series })).await?;
             }
         }
         after = listing.next;

@@ -6,16 +6,14 @@ use ballast_block::limits::VOLUME_BYTES_MIN;
 use ballast_cluster::backups::protocol::Purpose;
 use ballast_cluster::backups::{self, Id, Job, RestoreVolume, RestoreWork, Work, check_request};
 use ballast_cluster::health::check_new;
-use ballast_cluster::{Coded, Command, CreateVolume, Volume, check_volume_name, requests};
+use ballast_cluster::{Coded, CreateVolume, Volume, check_volume_name, requests};
 use ballast_secure::Role;
 
 use super::jobs::show_jobs;
-use super::{one_series, standby};
-use crate::backups::error::BackupCallError;
-use crate::control::{Control, optional_request_id, parse_id};
+use super::{BackupCallError, one_series, standby};
+use crate::control::{Control, nonzero, optional_request_id, parse_id};
 use crate::error::{Result, invalid};
 use crate::server::{Audit, CONTROLLERS, Context, Handler, Needs};
-use crate::volumes::nonzero;
 
 #[derive(Debug, thiserror::Error, Coded)]
 #[code(AlreadyExists)]
@@ -85,7 +83,7 @@ pub async fn restore(
 
 /// A repeated request must not pass for done if it asks for another volume.
 fn check_same(volume: &Volume, new: &api::CreateVolumeRequest, is_plain: bool) -> Result<()> {
-    let key = volume.encryption.as_ref().map_or("", |encryption| encryption.key.as_str());
+    let key = volume.key().unwrap_or_default();
     let disks = volume.disks.map_or_default(|class| class.to_string());
     let differences = [
         ("size", ![0, volume.size_bytes].contains(&new.size_bytes)),
@@ -150,5 +148,5 @@ async fn begin(
     let job = Job { series: series.id, ..Job::new(id, repository, work, create.created_at_ms) };
     let (asked, max_age_seconds) = (request.backup.clone(), max_age.unwrap_or(0));
     let restore = RestoreVolume { create, job, asked, max_age_seconds, request: once };
-    control.propose_about_volume(&Command::RestoreVolume(Box::new(restore))).await
+    control.propose_about_volume(Box::new(restore)).await
 }

@@ -150,9 +150,7 @@ pub async fn set(
             (schedule.created_ms, schedule.done_ms) = (before.created_ms, before.done_ms);
         }
     }
-    control
-        .decide(BackupCommand::SetSchedule(SetSchedule { schedule, joining, leaving }).into())
-        .await?;
+    control.decide(BackupCommand::SetSchedule(SetSchedule { schedule, joining, leaving })).await?;
     Ok(find(&control.state(), &name)?.clone())
 }
 
@@ -165,9 +163,7 @@ pub async fn delete(control: &Control, name: &str) -> Result<bool> {
     if revision == 0 && !is_named {
         return Ok(false);
     }
-    control
-        .decide(BackupCommand::DeleteSchedule(Seen { name: name.to_owned(), revision }).into())
-        .await?;
+    control.decide(BackupCommand::DeleteSchedule(Seen { name: name.to_owned(), revision })).await?;
     Ok(true)
 }
 
@@ -202,5 +198,5 @@ pub(crate) async fn run(
         absent: control.absent(),
         no_room: no_room.map_or_default(|error| error.to_string()),
     };
-    control.decide(BackupCommand::Run(run).into()).await
+    control.decide(BackupCommand::Run(run)).await
 }

@@ -1,6 +1,6 @@
 //! Demotes and promotes volumes, and has standbys take the newest backup of their series.
 //!
-//! `crates/cluster/src/commands/backups/standby/mod.rs` decides. Here is what needs a worker's or a
+//! `crates/cluster/src/commands/backups/standby.rs` decides. Here is what needs a worker's or a
 //! volume leader's word first.
 
 use std::rc::Rc;
@@ -19,10 +19,9 @@ use ballast_secure::Role;
 
 use super::jobs::{job_response, show_jobs};
 use super::schedules::PERIOD_SECONDS;
-use super::{CUT_MAX, job_of_request, one_series, repository};
-use crate::backups::error::BackupCallError;
+use super::{BackupCallError, job_just_made, job_of_request, one_series, repository, until_taken};
 use crate::control::{Control, parse_id};
-use crate::error::{RequestError, Result, invalid};
+use crate::error::{Result, invalid};
 use crate::server::{ADMINS, Audit, Context, Handler, Needs};
 
 const ROUND: Duration = Duration::from_secs(1);
@@ -118,7 +117,7 @@ async fn take(control: &Control, volume: &Volume, random: Id, step: Step) -> Res
         absent: control.absent(),
         step,
     };
-    control.decide(BackupCommand::Standby(command).into()).await
+    control.decide(BackupCommand::Standby(command)).await
 }
 
 async fn as_it_is_now(control: &Control, volume: &str) -> Result<Volume> {
@@ -132,13 +131,7 @@ async fn check_unused(control: &Control, volume: &Volume) -> Result<()> {
     if !volume.leases.is_empty() {
         return Ok(());
     }
-    match control.writer_without_lease(volume).await? {
-        Some(connection) => {
-            let volume = volume.name.clone();
-            Err(RequestError::OpenForWriting { volume, connection, or_else: "" }.into())
-        }
-        None => Ok(()),
-    }
+    control.check_no_writer(volume, "").await
 }
 
 /// Ends a volume's writes, and asks for its final backup. The same `id` gives the same job.
@@ -156,8 +149,7 @@ pub async fn demote(control: &Control, id: Id, volume: &str, to: &str) -> Result
     let repository = repository(control, to).await?.name;
     check_unused(control, &volume).await?;
     take(control, &volume, id, Step::Demote(repository)).await?;
-    let job = control.state().backups().job_of_request(id).cloned();
-    job.ok_or(BackupCallError::JobNotHeard.into())
+    job_just_made(control, id)
 }
 
 /// Makes a volume a standby, and returns it once what it held is cut.
@@ -185,11 +177,8 @@ pub async fn follow(control: &Control, request: api::FollowBackupsRequest) -> Re
     let series = series.id;
     let followed = Followed { repository, series, max_age_seconds, is_half_written };
     take(control, &volume, control.new_id(), Step::Follow(followed)).await?;
-    let is_cut = |state: &ClusterState| {
-        let whole = state.volume(volume.id).and_then(|volume| volume.standby()?.whole);
-        whole.is_none_or(|whole| !state.is_cutting(whole.snapshot))
-    };
-    control.until_snapshots(volume.id, CUT_MAX, is_cut).await;
+    let whole = |state: &ClusterState| Some(state.volume(volume.id)?.standby()?.whole?.snapshot);
+    until_taken(control, volume.id, whole).await;
     control.find_volume(&volume.id.to_string())
 }
 
@@ -331,11 +320,8 @@ pub(crate) async fn cut_result(
     work: &FollowWork,
 ) -> Result<bool> {
     take(control, volume, control.new_id(), Step::Cut(epoch.get())).await?;
-    let is_cut = |state: &ClusterState| {
-        let result = state.backups().job(job).and_then(|job| job.follow()?.result);
-        result.is_none_or(|id| !state.is_cutting(id))
-    };
-    if !control.until_snapshots(volume.id, CUT_MAX, is_cut).await {
+    let result = |state: &ClusterState| state.backups().job(job)?.follow()?.result;
+    if !until_taken(control, volume.id, result).await {
         return Err(BackupCallError::BackupSnapshotNotTakenYet { job }.into());
     }
     let recoveries = control.groups.restore_state(volume).await?.recoveries;
@@ -366,11 +352,7 @@ impl Controller for Standbys {
         if !self.0.is_in_charge() || state.backups().repositories().is_empty() {
             return Vec::new();
         }
-        state
-            .volumes()
-            .filter(|volume| self.is_due(state, volume))
-            .map(|volume| volume.id)
-            .collect()
+        state.volume_ids(|volume| self.is_due(state, volume))
     }
 
     async fn reconcile(&self, id: VolumeId, (): &mut ()) -> Requeue {

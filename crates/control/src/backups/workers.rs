@@ -1,20 +1,30 @@
-//! Answers a worker's calls: gives it jobs, and passes its word on to the cluster's log.
+//! Answers a worker's calls: gives it jobs, reads and writes their blocks, and passes its word on
+//! to the cluster's log. A job reads only its own snapshot, and writes only its own volume.
 
 use std::time::Duration;
 
 use ballast_api::{rpc, v1 as api};
-use ballast_block::Epoch;
-use ballast_cluster::backups::protocol::{Answer, Assignment, Call, Cut, Offer, Register};
-use ballast_cluster::backups::{
-    self, BackupCommand, Finish, Holder, Job, Outcome, Report, Repository, Take, Work,
+use ballast_block::changed::ChangedPage;
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::{Epoch, IoError};
+use ballast_cluster::backups::protocol::{
+    Answer, AskRate, Assignment, Blocks, Call, Changes, Cut, Offer, Page, Read, Register, Write,
 };
-use ballast_cluster::limits::{JOB_TEXT_BYTES_MAX, REPOSITORIES_MAX};
-use ballast_cluster::{ClusterState, Coded, SnapshotContent, Volume};
+use ballast_cluster::backups::{
+    self, BackupCommand, Finish, Holder, Job, Outcome, Report, Repository, Series, Take, Work,
+};
+use ballast_cluster::limits::{
+    JOB_CALL_BLOCKS_MAX, JOB_CALL_RUNS_MAX, JOB_CALL_TRIM_BLOCKS_MAX, JOB_TEXT_BYTES_MAX,
+    REPOSITORIES_MAX,
+};
+use ballast_cluster::{ClusterState, Coded, Snapshot, SnapshotContent, Volume};
+use ballast_env::planted::PlantedBug;
+use ballast_node::hosts::JobClient;
 use ballast_secure::Role;
 use ballast_volume::state::content::Content as VolumeContent;
 
-use super::{blocks, standby, until_cut};
-use crate::backups::error::BackupCallError;
+use super::{BackupCallError, standby, until_cut};
+use crate::changed_blocks::{ChangedBlocksError, page_of};
 use crate::control::Control;
 use crate::control::workers::WAIT_MAX;
 use crate::error::Result;
@@ -22,6 +32,9 @@ use crate::server::{Context, Handler, Needs};
 
 /// How often a waiting worker's call looks whether a job has been silent for long enough.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Longest wait until this node has heard what the worker was told by another.
+const HEARD_MAX: Duration = Duration::from_secs(3);
 
 /// Longest wait for a restored volume's group to hear that its job's lease has ended.
 const RELEASED_MAX: Duration = Duration::from_secs(3);
@@ -59,7 +72,7 @@ pub async fn answer(control: &Control, call: Call) -> Result<Answer> {
             questions: control.workers.listen(&control.env, call).await,
             ..Answer::default()
         }),
-        Call::AskRate(call) if fits("", &call.repositories) => blocks::rate(control, call).await,
+        Call::AskRate(call) if fits("", &call.repositories) => rate(control, call).await,
         Call::Offer(_) | Call::Listen(_) | Call::AskRate(_) => {
             Err(BackupCallError::WorkerCallInvalid.into())
         }
@@ -69,17 +82,15 @@ pub async fn answer(control: &Control, call: Call) -> Result<Answer> {
         }
         Call::Report(call) => report(control, call).await,
         Call::Finish(call) => finish(control, call).await,
-        Call::Changes(call) => blocks::changes(control, call).await,
-        Call::Read(call) => blocks::read(control, call).await,
-        Call::Write(call) => blocks::write(control, call).await,
+        Call::Changes(call) => changes(control, call).await,
+        Call::Read(call) => read(control, call).await,
+        Call::Write(call) => write(control, call).await,
     }
 }
 
 async fn register(control: &Control, Register { name, id }: Register) -> Result<Answer> {
     if let Some(id) = id {
-        control
-            .decide(BackupCommand::Register(Repository { name: name.clone(), id }).into())
-            .await?;
+        control.decide(BackupCommand::Register(Repository { name: name.clone(), id })).await?;
     }
     Ok(Answer { yes: control.state().backups().repository(&name).is_ok(), ..Answer::default() })
 }
@@ -110,18 +121,8 @@ async fn offer(control: &Control, offer: Offer) -> Result<Answer> {
     };
     let holder = Holder { worker: offer.worker, epoch: 0, ticket: control.env.random_u64() };
     let (ticket, at_ms) = (holder.ticket, control.env.wall_ms());
-    control
-        .decide(
-            BackupCommand::Take(Take {
-                job: number,
-                heard_at,
-                holder,
-                at_ms,
-                absent: control.absent(),
-            })
-            .into(),
-        )
-        .await?;
+    let take = Take { job: number, heard_at, holder, at_ms, absent: control.absent() };
+    control.decide(BackupCommand::Take(take)).await?;
     let is_own = |job: &Job| {
         job.end.is_none() && job.holder.as_ref().is_some_and(|holder| holder.ticket == ticket)
     };
@@ -144,7 +145,7 @@ async fn offer(control: &Control, offer: Offer) -> Result<Answer> {
 fn assignment(state: &ClusterState, job: Job, now_ms: u64) -> Option<Assignment> {
     let backups = state.backups();
     backups.job(job.number).filter(|current| current.end.is_none())?;
-    let cut = job.snapshot().and_then(|id| state.snapshot(id)).map(|(volume, snapshot)| Cut {
+    let cut = state.snapshot_of(&job).map(|(volume, snapshot)| Cut {
         size_bytes: snapshot.size_bytes,
         time_ms: snapshot.created_at_ms,
         content: snapshot.content.clone(),
@@ -155,18 +156,16 @@ fn assignment(state: &ClusterState, job: Job, now_ms: u64) -> Option<Assignment>
             .as_ref()
             .map_or(String::new(), |claim| format!("{}/{}", claim.namespace, claim.name)),
     });
-    let schedule = match &job.work {
-        Work::Backup(work) => backups.schedules().get(&work.schedule),
-        _ => None,
-    };
+    let schedule = job.backup().and_then(|work| backups.schedules().get(&work.schedule));
     // A schedule of that name may be another by now.
     let schedule =
         schedule.filter(|schedule| schedule.repository.as_ref() == Some(&job.repository));
+    let series = series_of(state, &job);
     Some(Assignment {
         repository: backups.repository(&job.repository).ok()?,
         cluster: state.cluster(),
-        last: blocks::last_of(state, &job).map(|last| last.backup),
-        takes_over: blocks::series_of(state, &job).is_some_and(|series| series.takes_over),
+        last: series.and_then(|series| Some(series.last?.backup)),
+        takes_over: series.is_some_and(|series| series.takes_over),
         is_orphan: backups.is_for_orphan(&job),
         cut,
         keep: schedule.map(|schedule| schedule.keep),
@@ -188,15 +187,15 @@ fn assignment(state: &ClusterState, job: Job, now_ms: u64) -> Option<Assignment>
 
 async fn report(control: &Control, report: Report) -> Result<Answer> {
     let Report { job, epoch, .. } = report;
-    control.decide(BackupCommand::Report(report).into()).await?;
+    control.decide(BackupCommand::Report(report)).await?;
     let is_held = control.state().backups().job(job).is_some_and(|held| held.is_held_under(epoch));
     Ok(Answer { is_over: !is_held, ..Answer::default() })
 }
 
 async fn finish(control: &Control, mut finish: Finish) -> Result<Answer> {
     let epoch = finish.epoch.and_then(Epoch::new).ok_or(BackupCallError::WorkerCallInvalid)?;
-    let Some(job) = blocks::held(control, finish.job, epoch.get()).await? else {
-        return Ok(blocks::over());
+    let Some(job) = held(control, finish.job, epoch.get()).await? else {
+        return Ok(over());
     };
     let is_good = matches!(finish.end.outcome, Outcome::Done | Outcome::Damaged);
     let work = job.restore().filter(|_| is_good);
@@ -209,7 +208,7 @@ async fn finish(control: &Control, mut finish: Finish) -> Result<Answer> {
         finish.problem = format!("its volume was recovered, which may have lost blocks: {remedy}");
     }
     (finish.end.at_ms, finish.absent) = (Some(control.env.wall_ms()), control.absent());
-    control.decide(BackupCommand::Finish(finish).into()).await?;
+    control.decide(BackupCommand::Finish(finish)).await?;
     if let Some(volume) = volume.filter(|_| work.is_some_and(|restore| restore.tested_by.is_none()))
     {
         release(control, &volume).await;
@@ -245,4 +244,141 @@ fn content(content: SnapshotContent) -> VolumeContent {
         SnapshotContent::Raw => VolumeContent::Raw,
         SnapshotContent::Filesystem(fs_type) => VolumeContent::Filesystem(fs_type),
     }
+}
+
+fn over() -> Answer {
+    Answer { is_over: true, ..Answer::default() }
+}
+
+/// The job, if it is that worker's as far as this node knows.
+async fn held(control: &Control, job: u64, epoch: u64) -> Result<Option<Job>> {
+    let find = |state: &ClusterState| {
+        state.backups().job(job).filter(|held| held.is_held_under(epoch)).cloned()
+    };
+    let is_heard = |state: &ClusterState| {
+        let snapshot = find(state).and_then(|job| job.snapshot());
+        state.revision() >= epoch && snapshot.is_none_or(|id| !state.is_cutting(id))
+    };
+    control.until(HEARD_MAX, is_heard).await.ok_or(BackupCallError::JobNotHeard)?;
+    Ok(find(&control.state()))
+}
+
+/// The job's series, if that is still its volume's series.
+fn series_of<'a>(state: &'a ClusterState, job: &Job) -> Option<&'a Series> {
+    let all = state.volume(job.volume?)?.series();
+    all.iter().find(|series| job.is_for(series))
+}
+
+fn snapshot_of(control: &Control, job: &Job) -> Result<(Volume, Snapshot), BackupCallError> {
+    let state = control.state();
+    let found = state.snapshot_of(job).ok_or(BackupCallError::WorkerCallInvalid)?;
+    Ok((found.0.clone(), found.1.clone()))
+}
+
+/// The volume that the job fills, and its lease.
+fn volume_of(control: &Control, job: &Job, epoch: u64) -> Result<(Volume, Epoch), BackupCallError> {
+    let volume = job
+        .volume
+        .filter(|_| job.fills())
+        .and_then(|volume| control.state().volume(volume).cloned());
+    volume.zip(Epoch::new(epoch)).ok_or(BackupCallError::WorkerCallInvalid)
+}
+
+fn runs_of(page: &Page, size_bytes: u64, holes_max: u64) -> Result<ChangedPage, BackupCallError> {
+    let count = |page: &ChangedPage, is_data| {
+        let runs = page.runs.iter().filter(|run| run.is_data == is_data);
+        runs.map(|run| run.blocks.end - run.blocks.start).sum::<u64>()
+    };
+    let fits = |page: &ChangedPage| {
+        page.end <= size_bytes / BLOCK_SIZE_U64
+            && page.runs.len() <= JOB_CALL_RUNS_MAX
+            && count(page, true) <= JOB_CALL_BLOCKS_MAX
+            && count(page, false) <= holes_max
+    };
+    page.unpack(0).filter(fits).ok_or(BackupCallError::WorkerCallInvalid)
+}
+
+async fn changes(control: &Control, ask: Changes) -> Result<Answer> {
+    let Some(job) = held(control, ask.job, ask.epoch).await? else { return Ok(over()) };
+    let (_, snapshot) = snapshot_of(control, &job)?;
+    let since =
+        series_of(&control.state(), &job).and_then(|series| series.last).filter(|_| ask.since_last);
+    if ask.since_last && since.is_none() {
+        return Ok(Answer::default());
+    }
+    let since = since.map(|last| last.snapshot.snapshot());
+    match page_of(control, &snapshot, since, ask.from).await {
+        Ok(page) if job.fills() && control.env.is_planted(PlantedBug::LocalChangesKept) => {
+            let page = ChangedPage { runs: Vec::new(), ..page };
+            Ok(Answer { changes: Some(Page::of(&page, ask.from)), ..Answer::default() })
+        }
+        Ok(page) => Ok(Answer { changes: Some(Page::of(&page, ask.from)), ..Answer::default() }),
+        Err(error) if error.is(ChangedBlocksError::BOOKMARK_UNKNOWN) => Ok(Answer::default()),
+        Err(error) if error.is(ChangedBlocksError::SINCE_IS_NEWER) && job.fills() => {
+            Ok(Answer::default())
+        }
+        Err(error) if error.is(ChangedBlocksError::SINCE_IS_NEWER) => {
+            Err(BackupCallError::SnapshotOlderThanLastBackup.into())
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// For a restore test it gives no data, and compares that with the scratch volume's.
+async fn read(control: &Control, ask: Read) -> Result<Answer> {
+    let Some(job) = held(control, ask.job, ask.epoch).await? else { return Ok(over()) };
+    let (volume, snapshot) = snapshot_of(control, &job)?;
+    let runs = runs_of(&ask.blocks, snapshot.size_bytes, 0)?;
+    let failed =
+        |volume: &Volume, error| BackupCallError::JobIoFailed(volume.name.clone(), "read", error);
+    let read = JobClient::of_snapshot(&control.hosts, &volume, &snapshot).read(&runs).await;
+    let read = read.map_err(|error| failed(&volume, error))?;
+    if job.restore().is_none() {
+        return Ok(Answer {
+            blocks: Some(Blocks::new(&read.runs, read.data.into())),
+            ..Answer::default()
+        });
+    }
+    let (scratch, epoch) = volume_of(control, &job, ask.epoch)?;
+    let restored = async {
+        JobClient::of_volume(&control.hosts, &scratch, epoch, true).await?.read(&read.runs).await
+    };
+    let restored = restored.await.map_err(|error| failed(&scratch, error))?;
+    let mut restored = restored.blocks();
+    let differs = read.blocks().find(|right| restored.next() != Some(*right)).map(|block| block.0);
+    Ok(Answer { blocks: Some(Blocks { differs, ..Blocks::default() }), ..Answer::default() })
+}
+
+/// An urgent job that the worker could do may be waiting for this backup's slot, or its series.
+fn is_urgent_job_waiting(control: &Control, ask: &AskRate) -> bool {
+    let state = control.state();
+    let waiting = control.workers.urgent.free(control.env.now(), backups::urgent(&state));
+    waiting.iter().any(|job| job.can_be_done_with(&ask.repositories, &ask.read_only))
+}
+
+async fn rate(control: &Control, ask: AskRate) -> Result<Answer> {
+    let Some(job) = held(control, ask.job, ask.epoch).await? else { return Ok(over()) };
+    let (volume, _) = snapshot_of(control, &job)?;
+    if is_urgent_job_waiting(control, &ask) {
+        return Ok(Answer::default());
+    }
+    Ok(Answer {
+        rate: control.hosts.lowest_job_rate(volume.part.group_id).await,
+        ..Answer::default()
+    })
+}
+
+async fn write(control: &Control, ask: Write) -> Result<Answer> {
+    let Some(job) = held(control, ask.job, ask.epoch).await? else { return Ok(over()) };
+    let (volume, epoch) = volume_of(control, &job, ask.epoch)?;
+    let holes_max = job.follow().map_or(0, |_| JOB_CALL_TRIM_BLOCKS_MAX);
+    runs_of(&ask.blocks.runs, volume.size_bytes, holes_max)?;
+    let runs = ask.blocks.unpack().ok_or(BackupCallError::WorkerCallInvalid)?;
+    let written = async {
+        JobClient::of_volume(&control.hosts, &volume, epoch, false).await?.write(runs).await
+    };
+    written
+        .await
+        .map_err(|error: IoError| BackupCallError::JobIoFailed(volume.name, "written", error))?;
+    Ok(Answer::default())
 }

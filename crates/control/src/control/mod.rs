@@ -1,16 +1,16 @@
 //! A shard's access to the cluster, which all handlers and controllers work through: lookups by
 //! name, proposals, and waits for the state.
 
-mod state_room;
 pub(crate) mod trash_clock;
 pub(crate) mod workers;
 
-use std::cell::{Ref, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ballast_api::v1::volume_source::Source as NamedSource;
 use ballast_block::{NodeId, ShardId, VolumeId};
 use ballast_cluster::backups::Id;
 use ballast_cluster::health::Observation;
@@ -31,7 +31,6 @@ use ballast_node::upkeep::Upkeep;
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use crate::control::state_room::StateRoom;
 use crate::control::trash_clock::TrashClock;
 use crate::control::workers::Workers;
 use crate::error::{RequestError, Result, invalid, node_unknown, snapshot_unknown, volume_unknown};
@@ -42,6 +41,10 @@ pub const READY_MAX: Duration = Duration::from_secs(20);
 /// The most volumes or snapshots in one page of a list. With each list's limit on the names in its
 /// records, this keeps a reply well under 4 MiB, the message limit of most clients.
 const PAGE_MAX: usize = 1000;
+
+/// More than a command that makes a volume or a snapshot adds to the state, in bytes. The few that
+/// add more are covered by what the limit leaves over.
+const COMMAND_BYTES: u64 = 1024;
 
 /// One shard of a node, with its control plane. Clones share it.
 #[derive(Clone)]
@@ -95,7 +98,8 @@ pub struct Control {
     pub(crate) overcommit_percent: Option<u64>,
     /// During a preview: the copy of the state that takes the proposals.
     preview: Option<RefCell<ClusterState>>,
-    state_room: StateRoom,
+    /// A revision of the state, and an upper bound of its length then.
+    measured_length: Cell<Option<(u64, usize)>>,
     pub(crate) workers: Workers,
     pub(crate) trash_clock: RefCell<TrashClock>,
     /// Held while a rekey begins, so that the next one counts its space.
@@ -122,7 +126,7 @@ impl Control {
             config: modules.context.config.clone(),
             overcommit_percent,
             preview: None,
-            state_room: Default::default(),
+            measured_length: Default::default(),
             workers: Default::default(),
             trash_clock: Default::default(),
             rekey_lock: Default::default(),
@@ -146,6 +150,11 @@ impl Control {
         if self.is_preview() { Ok(()) } else { self.cluster.read_barrier().await }
     }
 
+    /// [`Self::read_barrier`], for a request that asks for a `fresh` answer.
+    pub(crate) async fn read_barrier_if(&self, fresh: bool) -> Result<()> {
+        if fresh { self.read_barrier().await } else { Ok(()) }
+    }
+
     /// Runs `find` on the state. If that fails, the state may be stale: catches up and tries again.
     pub(crate) async fn look_up<T>(&self, find: impl Fn(&ClusterState) -> Result<T>) -> Result<T> {
         if let Ok(found) = find(&self.state()) {
@@ -156,7 +165,8 @@ impl Control {
     }
 
     /// Has the cluster group apply a command. A refusal is returned as the error.
-    pub(crate) async fn propose(&self, command: Command) -> Result<Reply> {
+    pub(crate) async fn propose(&self, command: impl Into<Command>) -> Result<Reply> {
+        let command = command.into();
         match &self.preview {
             Some(copy) => copy.borrow_mut().apply(command).into_result(),
             None => self.cluster.propose(&command).await?.into_result(),
@@ -164,15 +174,17 @@ impl Control {
     }
 
     /// Proposes a command whose reply says only whether it was refused.
-    pub(crate) async fn decide(&self, command: Command) -> Result<()> {
+    pub(crate) async fn decide(&self, command: impl Into<Command>) -> Result<()> {
         self.propose(command).await.map(drop)
     }
 
     /// Proposes a command whose reply is the affected volume. Its snapshots are as this node knows
     /// them, because replies leave them out.
-    pub(crate) async fn propose_about_volume(&self, command: &Command) -> Result<Volume> {
-        let Reply::Volume(volume) = self.propose(command.clone()).await? else {
-            unreachable!("{command} was not answered with a volume")
+    pub(crate) async fn propose_about_volume(&self, command: impl Into<Command>) -> Result<Volume> {
+        let command = command.into();
+        let name = command.name();
+        let Reply::Volume(volume) = self.propose(command).await? else {
+            unreachable!("{name} was not answered with a volume")
         };
         let known = self.state().volume(volume.id).map(|volume| volume.snapshots.clone());
         Ok(Volume { snapshots: known.unwrap_or_default(), ..volume })
@@ -234,13 +246,29 @@ impl Control {
 
     /// Refuses a new volume or snapshot if the state is as large as it may get. A request for an
     /// existing record is a retry, and must not be checked.
+    ///
+    /// Measuring takes time for every volume, so it is done only when the limit may have come near.
     pub(crate) fn check_state_room(&self) -> Result<()> {
-        self.state_room.check(&self.state())
+        let state = self.state();
+        let (limit, revision) = (state.length_limit(), state.revision());
+        let at_most = |(then, bytes): (u64, usize)| {
+            revision.abs_diff(then).saturating_mul(COMMAND_BYTES).saturating_add(bytes as u64)
+        };
+        if self.measured_length.get().is_some_and(|known| at_most(known) < limit as u64) {
+            return Ok(());
+        }
+        let bytes = state.length_from(limit / 2).unwrap_or(limit / 2);
+        self.measured_length.set(Some((revision, bytes)));
+        if bytes < limit {
+            return Ok(());
+        }
+        let (volumes, snapshots) = (state.volumes().count(), state.snapshots().count());
+        Err(RequestError::StateFull { volumes, snapshots, bytes, limit }.into())
     }
 
     /// The live volume of that name or id, in the state as it is known here.
     pub fn find_volume(&self, name_or_id: &str) -> Result<Volume> {
-        find_volume(&self.state(), name_or_id).cloned()
+        self.state().find_volume(name_or_id).cloned().ok_or_else(|| volume_unknown(name_or_id))
     }
 
     /// A volume by name or id. By its id, also a deleted volume that stays in the trash or for its
@@ -294,12 +322,8 @@ impl Control {
     /// Adds an event. Best effort: the caller has logged it, and nothing waits for it.
     pub(crate) async fn record_event(&self, by: String, text: String) {
         let event = Event { at_ms: self.env.wall_ms(), by, text };
-        let _ = self.decide(Command::Notice(Notice::Record(event))).await;
+        let _ = self.decide(Notice::Record(event)).await;
     }
-}
-
-pub(crate) fn find_volume<'a>(state: &'a ClusterState, name_or_id: &str) -> Result<&'a Volume> {
-    state.find_volume(name_or_id).ok_or_else(|| volume_unknown(name_or_id))
 }
 
 pub(crate) fn find_any_volume<'a>(state: &'a ClusterState, name_or_id: &str) -> Result<&'a Volume> {
@@ -312,6 +336,21 @@ pub(crate) fn find_snapshot<'a>(
     name_or_id: &str,
 ) -> Result<(&'a Volume, &'a Snapshot)> {
     state.find_snapshot(name_or_id).ok_or_else(|| snapshot_unknown(name_or_id))
+}
+
+/// The volume that a clone's source belongs to, and the source if that is a snapshot.
+pub(crate) fn find_source<'a>(
+    state: &'a ClusterState,
+    source: &NamedSource,
+) -> Result<(&'a Volume, Option<&'a Snapshot>)> {
+    match source {
+        NamedSource::Snapshot(name) => {
+            find_snapshot(state, name).map(|(volume, snapshot)| (volume, Some(snapshot)))
+        }
+        NamedSource::Volume(name) => {
+            Ok((state.find_volume(name).ok_or_else(|| volume_unknown(name))?, None))
+        }
+    }
 }
 
 pub(crate) fn find_node(state: &ClusterState, name_or_id: &str) -> Result<NodeId> {
@@ -331,6 +370,11 @@ pub(crate) fn is_named(asked: &str, name: &str, id: impl ToString) -> bool {
 /// A text field of a request, in which the empty string means none.
 pub(crate) fn given(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
+}
+
+/// A number in a request, in which 0 means none.
+pub(crate) fn nonzero<T: Default + PartialEq>(number: T) -> Option<T> {
+    (number != T::default()).then_some(number)
 }
 
 /// The most records in the page for a request with that `page_size`.

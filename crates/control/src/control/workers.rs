@@ -14,6 +14,7 @@ use ballast_env::clock::{Instant, timeout};
 use tokio::sync::{Notify, oneshot};
 
 use crate::error::Result;
+use crate::onsets::Onsets;
 
 /// Longest that a worker's call waits for something to do.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -177,7 +178,7 @@ impl Workers {
 
 /// When this node first saw the `heard_at` of each job in the last list that it was given.
 #[derive(Default)]
-pub(crate) struct Silence(RefCell<BTreeMap<u64, (u64, Instant)>>);
+pub(crate) struct Silence(Onsets<u64, u64, Instant>);
 
 impl Silence {
     /// Those of the jobs that no worker has. Silence is counted by this node's own clock, from when
@@ -187,16 +188,12 @@ impl Silence {
         now: Instant,
         jobs: impl Iterator<Item = &'a Job>,
     ) -> Vec<&'a Job> {
-        let (before, mut heard) = (self.0.take(), self.0.borrow_mut());
-        let is_free = |job: &&Job| {
-            let Some(heard_at) = job.heard_at else { return true };
-            let since = before
-                .get(&job.number)
-                .filter(|seen| seen.0 == heard_at)
-                .map_or(now, |seen| seen.1);
-            heard.insert(job.number, (heard_at, since));
-            now.since(since) >= JOB_SILENCE_MAX
-        };
-        jobs.filter(is_free).collect()
+        let mut jobs = Vec::from_iter(jobs);
+        let heard =
+            self.0.note(now, jobs.iter().filter_map(|job| Some((job.number, job.heard_at?))));
+        jobs.retain(|job| {
+            heard.get(&job.number).is_none_or(|&at| now.since(at) >= JOB_SILENCE_MAX)
+        });
+        jobs
     }
 }

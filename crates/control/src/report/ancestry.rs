@@ -16,35 +16,39 @@ use ballast_node::groups::{ReplicaReportV1, RewriteReportV1};
 /// The most snapshots that are named as keeping a clone's base: a page has a thousand clones.
 const KEPT_BY_MAX: usize = 16;
 
-/// The clones of each snapshot, sorted.
-pub struct Clones(BTreeMap<SnapshotId, Vec<String>>);
-
-impl Clones {
-    /// Finds the clones of `snapshots`. Looks at the volumes only if there are any.
-    pub fn of<'a>(state: &ClusterState, snapshots: impl Iterator<Item = &'a Snapshot>) -> Self {
-        let cloned = snapshots.filter(|snapshot| snapshot.clones > 0);
-        let mut all: BTreeMap<_, _> = cloned.map(|snapshot| (snapshot.id, Vec::new())).collect();
-        if all.is_empty() {
-            return Self(all);
-        }
-        for clone in state.volumes().filter(|volume| volume.phase != VolumePhase::Deleting) {
-            if let Some(clones) = clone.held().and_then(|snapshot| all.get_mut(&snapshot)) {
-                clones.push(handle(clone));
-            }
-        }
-        all.values_mut().for_each(|clones| clones.sort());
-        Self(all)
+/// The clones of each of `snapshots`, sorted. Looks at the volumes only if there are any.
+fn clones_by_snapshot<'a>(
+    state: &ClusterState,
+    snapshots: impl IntoIterator<Item = &'a Snapshot>,
+) -> BTreeMap<SnapshotId, Vec<String>> {
+    let cloned = snapshots.into_iter().filter(|snapshot| snapshot.clones > 0);
+    let mut all: BTreeMap<_, _> = cloned.map(|snapshot| (snapshot.id, Vec::new())).collect();
+    if all.is_empty() {
+        return all;
     }
-
-    /// The clones of all those snapshots, sorted.
-    pub fn all(self) -> Vec<String> {
-        let mut all: Vec<String> = self.0.into_values().flatten().collect();
-        all.sort();
-        all
+    for clone in state.volumes().filter(|volume| volume.phase != VolumePhase::Deleting) {
+        if let Some(clones) = clone.held().and_then(|snapshot| all.get_mut(&snapshot)) {
+            clones.push(handle(clone));
+        }
     }
+    all.values_mut().for_each(|clones| clones.sort());
+    all
+}
 
-    /// One of those snapshots, without its space.
-    pub fn snapshot(&self, volume: &Volume, snapshot: &Snapshot) -> api::Snapshot {
+/// The clones of all `snapshots`, sorted.
+pub fn clone_names<'a>(
+    state: &ClusterState,
+    snapshots: impl IntoIterator<Item = &'a Snapshot>,
+) -> Vec<String> {
+    let mut all = Vec::from_iter(clones_by_snapshot(state, snapshots).into_values().flatten());
+    all.sort();
+    all
+}
+
+/// Snapshots without their space.
+pub fn api_snapshots(state: &ClusterState, all: &[(&Volume, &Snapshot)]) -> Vec<api::Snapshot> {
+    let clones = clones_by_snapshot(state, all.iter().map(|(_, snapshot)| *snapshot));
+    let shown = |&(volume, snapshot): &(&Volume, &Snapshot)| {
         let phase = match snapshot.phase {
             _ if !snapshot.is_listed() => api::SnapshotPhase::Deleting,
             SnapshotPhase::Cutting => api::SnapshotPhase::Cutting,
@@ -62,11 +66,12 @@ impl Clones {
             size_bytes: snapshot.size_bytes,
             created_at_ms: snapshot.created_at_ms,
             held_bytes: None,
-            clones: self.0.get(&snapshot.id).cloned().unwrap_or_default(),
+            clones: clones.get(&snapshot.id).cloned().unwrap_or_default(),
             leases: snapshot.leases.iter().map(api_reader).collect(),
             replicas: volume.replica_count,
         }
-    }
+    };
+    all.iter().map(shown).collect()
 }
 
 /// A volume's name in a message. A deleted one's may be another's by now.
@@ -121,8 +126,7 @@ pub fn api_origin(state: &ClusterState, clone: &Volume) -> Option<api::VolumeOri
 
 /// The data of the base that a clone reads, in bytes.
 pub fn shared_bytes(state: &ClusterState, clone: &Volume) -> Option<u64> {
-    let base = clone.base().filter(|_| clone.can_be_flattened())?;
-    Some(state.snapshot(base.snapshot)?.1.data_bytes)
+    Some(state.base_of_head(clone)?.1.data_bytes)
 }
 
 /// A volume's last rollback.

@@ -2,7 +2,6 @@
 //! and the features' API views are made from it. This directory has the parts that both use.
 
 pub(crate) mod ancestry;
-mod changes;
 pub(crate) mod plain_data;
 
 use std::collections::BTreeMap;
@@ -10,12 +9,17 @@ use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use ballast_api::v1 as api;
-use ballast_block::{NodeId, ShardId, VolumeId};
+use ballast_block::{NodeId, ReplicaId, ShardId, VolumeId};
 use ballast_cluster::health::Observation;
 use ballast_cluster::planner::Patience;
+use ballast_cluster::replicas::{Change, Stage, clones_in_the_way};
+use ballast_cluster::volumes::handle;
 use ballast_cluster::{Pool, PoolState, Replica, Volume, VolumePhase};
 use ballast_env::clock::Instant;
 use ballast_node::cluster_group::Members;
+
+/// In words: what a change of replicas does, or else what blocks it.
+type Progress = Result<String, String>;
 
 /// The cluster's state and what every node that answered reports of itself.
 pub struct StatusReport {
@@ -65,14 +69,12 @@ impl StatusReport {
 
     /// How a volume is encrypted. After a recovery, only its replicas may know that it is.
     pub fn encryption(&self, volume: &Volume) -> Option<api::Encryption> {
-        let (asked, report) = (volume.encryption.as_ref(), self.measured_by(volume));
+        let report = self.measured_by(volume);
         let said = report.and_then(|report| report.key.as_ref());
         let used = said.map(|said| said.key.id());
-        let key =
-            asked.map(|encryption| &encryption.key).or(used.as_ref().map(|key| &key.name))?.clone();
-        let is_rekeyed = said.is_some_and(|said| {
-            !said.has_old_blocks && asked.is_none_or(|encryption| encryption.asked <= said.asked)
-        });
+        let key = volume.key().or(used.as_ref().map(|key| key.name.as_str()))?.to_owned();
+        let is_rekeyed =
+            said.is_some_and(|said| !said.has_old_blocks && volume.key_asked() <= Some(said.asked));
         Some(api::Encryption {
             key_version: used.filter(|used| used.name == key).map_or(0, |used| used.version),
             rekeying: report.map(|_| !is_rekeyed && volume.phase == VolumePhase::Ready),
@@ -103,6 +105,86 @@ impl StatusReport {
     /// Whether a retired pool is empty, and its node runs without it.
     pub fn is_taken_out(&self, pool: &Pool) -> bool {
         self.state.is_emptied(pool) && self.pool_state(pool) != PoolState::Ok
+    }
+
+    /// The volume's open change.
+    pub fn change(&self, volume: &Volume) -> Option<api::ReplicaChange> {
+        let change = volume.part.change()?;
+        let stage = match change.stage {
+            Stage::Verifying => api::ChangeStage::Verifying,
+            Stage::Filling => api::ChangeStage::Filling,
+            Stage::MovingClones => api::ChangeStage::MovingClones,
+            Stage::Switching => api::ChangeStage::Switching,
+            Stage::Cancelled => api::ChangeStage::Cancelled,
+        };
+        let progress = self.progress(volume, change);
+        Some(api::ReplicaChange {
+            stage: stage.into(),
+            joining_nodes: self.records(&change.add).map(|replica| replica.node.0).collect(),
+            leaving_nodes: self.records(&change.drop).map(|replica| replica.node.0).collect(),
+            replicas: change.replica_count,
+            blocked: progress.is_err(),
+            progress: progress.unwrap_or_else(|blocked| blocked),
+        })
+    }
+
+    fn records(&self, ids: &[ReplicaId]) -> impl Iterator<Item = &Replica> {
+        ids.iter().filter_map(|&id| self.state.replica(id))
+    }
+
+    fn progress(&self, volume: &Volume, change: &Change) -> Progress {
+        let Some((_, leader)) = self.leader(volume.part.group_id) else {
+            return Err("it waits for the volume to have a leader".to_owned());
+        };
+        // A replica that stays is waited for only while their number falls, or if it has no vote.
+        let mut awaited = Vec::from_iter(volume.part.replicas_after());
+        awaited.retain(|id| change.add.is_empty() || !leader.voters.contains(&id.0));
+        awaited.retain(|id| !leader.caught_up.contains(&id.0));
+        match change.stage {
+            Stage::Verifying => Ok("verifying all replicas before any is dropped".to_owned()),
+            Stage::Cancelled => Ok("the new replicas are being taken out again".to_owned()),
+            Stage::Filling | Stage::MovingClones if !awaited.is_empty() => {
+                let parts = self.records(&awaited).map(|replica| self.filling(replica));
+                Ok(parts.collect::<Result<Vec<_>, _>>()?.join("; "))
+            }
+            Stage::MovingClones => self.moving_clones(volume),
+            Stage::Filling | Stage::Switching => Ok("switching to the new replicas".to_owned()),
+        }
+    }
+
+    fn filling(&self, replica: &Replica) -> Progress {
+        let node = self.name_of(replica.node);
+        let serves = self.state.pool(replica.pool).and_then(|pool| self.live_pool(pool)).is_some();
+        match (self.report(replica), self.rebuild(replica)) {
+            _ if !serves => Err(format!("the pool of {node} does not answer: start that node")),
+            (Some(live), _) if live.cramped => {
+                Err(format!("the pool of {node} is full: delete or trim other volumes there"))
+            }
+            _ if self.is_stalled(replica) => Err(format!(
+                "the replica on {node} gets no further: see the logs of that node and of the leader"
+            )),
+            (_, Some(rebuild)) => Ok(format!("copying to {node}: {rebuild}")),
+            _ => Ok(format!("the replica on {node} catches up")),
+        }
+    }
+
+    /// The progress of the first clone that moves, unless one is blocked.
+    fn moving_clones(&self, source: &Volume) -> Progress {
+        let clones = clones_in_the_way(&self.state, source);
+        let of_clone = |(clone, _): &(&Volume, _)| {
+            let name = |text| format!("clone {}: {text}", handle(clone));
+            Some(self.progress(clone, clone.part.change()?).map(name).map_err(name))
+        };
+        let moving = clones.iter().filter_map(of_clone).collect::<Result<Vec<_>, _>>()?;
+        match (moving.first(), clones.first()) {
+            (Some(first), _) => Ok(format!("clones left to move: {}; {first}", clones.len())),
+            (None, Some((clone, _))) => Err(format!(
+                "clone {} must move first, and has not begun: if that lasts, repair or delete it, \
+                 or free space for it",
+                handle(clone)
+            )),
+            (None, None) => Ok("switching to the new replicas".to_owned()),
+        }
     }
 }
 

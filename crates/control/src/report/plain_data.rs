@@ -14,9 +14,7 @@ pub fn of(seen: &StatusReport, id: VolumeId) -> Option<api::PlainData> {
     let volume = seen.state.volume(id);
     let snapshots = volume.map_or_default(|volume| plain_snapshots(seen, volume));
     let pools = pools.map(|pool| {
-        let has_replica = |volume: &Volume| {
-            seen.state.members_of(volume.part.group_id).any(|replica| replica.pool == pool.id)
-        };
+        let has_replica = |volume: &Volume| seen.state.has_member_in(&volume.part, pool.id);
         on_pool(seen, pool, !snapshots.is_empty() && volume.is_some_and(has_replica))
     });
     Some(api::PlainData { pools: pools.collect(), snapshots })
@@ -24,7 +22,7 @@ pub fn of(seen: &StatusReport, id: VolumeId) -> Option<api::PlainData> {
 
 /// Those that were taken before the first rekey had ended, by name or else by id.
 fn plain_snapshots(seen: &StatusReport, volume: &Volume) -> Vec<String> {
-    let said = seen.with_joining(volume).filter_map(|replica| seen.report(replica)?.key.as_ref());
+    let said = seen.with_joining(volume).filter_map(|replica| seen.key_report(replica));
     let until = said.filter_map(|said| said.plain_until).max().unwrap_or(u64::MAX);
     let is_plain = |snapshot: &&Snapshot| {
         snapshot.phase == SnapshotPhase::Ready && snapshot.sequence.0 < until

@@ -27,10 +27,6 @@ fn by_id<'a>(state: &'a ClusterState, id: &str) -> Option<&'a Volume> {
     state.find_any_volume(id).filter(|volume| volume.id.to_string() == id)
 }
 
-pub(crate) fn is_leased(volume: &Volume, host: &str) -> bool {
-    volume.leases.iter().any(|lease| lease.host == host)
-}
-
 fn is_copy(state: &ClusterState, volume: &Volume, host: &str) -> bool {
     api_origin(state, volume)
         .is_some_and(|origin| volume.name == replay_copy(&origin.volume_id, host))
@@ -58,7 +54,7 @@ impl Context {
         let allows = |state: &ClusterState, host: &str, _| {
             state
                 .volume(id)
-                .is_some_and(|volume| is_leased(volume, host) || is_copy(state, volume, host))
+                .is_some_and(|volume| volume.lease(host).is_some() || is_copy(state, volume, host))
         };
         self.is_allowed(allows).await
     }
@@ -69,7 +65,7 @@ impl Context {
             let Some(api::VolumeSource { source: Some(NamedSource::Volume(id)) }) = &source else {
                 return false;
             };
-            let is_own = by_id(state, id).is_some_and(|volume| is_leased(volume, host));
+            let is_own = by_id(state, id).is_some_and(|volume| volume.lease(host).is_some());
             let name = replay_copy(id, host);
             is_own && *request == api::CreateVolumeRequest { name, source, ..Default::default() }
         };

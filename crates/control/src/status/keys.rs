@@ -8,7 +8,7 @@ use ballast_block::{GroupId, KeyId, NodeId};
 use ballast_cluster::health::NodeReportV1;
 use ballast_cluster::keys::KeyV1;
 use ballast_cluster::volumes::handle;
-use ballast_cluster::{Replica, ReplicaState, Volume, VolumePhase};
+use ballast_cluster::{Replica, Volume, VolumePhase};
 
 use super::snapshots::rewrite_under_way;
 use super::{degraded, note};
@@ -23,16 +23,14 @@ fn replicas(seen: &StatusReport) -> impl Iterator<Item = (&Volume, &Replica)> {
     let volumes = seen.state.volumes().filter(|volume| volume.phase != VolumePhase::Deleting);
     volumes.flat_map(|volume| {
         let members = seen.with_joining(volume);
-        members
-            .filter(|replica| replica.state != ReplicaState::Lost)
-            .map(move |replica| (volume, replica))
+        members.filter(|replica| !replica.is_lost()).map(move |replica| (volume, replica))
     })
 }
 
 /// The volumes that have a replica whose data keys an older version of `key` wraps, by group.
 pub fn wrapped_before<'a>(seen: &'a StatusReport, key: &KeyId) -> Vec<&'a Volume> {
     let is_old = |replica: &Replica| {
-        let used = seen.report(replica).and_then(|report| Some(report.key.as_ref()?.key.id()));
+        let used = seen.key_report(replica).map(|said| said.key.id());
         used.is_some_and(|used| used.name == key.name && used.version < key.version)
     };
     let old = replicas(seen).filter(|(_, replica)| is_old(replica));
@@ -43,7 +41,7 @@ pub fn wrapped_before<'a>(seen: &'a StatusReport, key: &KeyId) -> Vec<&'a Volume
 
 /// Whether only its replicas know that a volume is encrypted, as after a recovery.
 fn is_forgotten(seen: &StatusReport, volume: &Volume) -> bool {
-    let has_key = |replica| seen.report(replica).is_some_and(|report| report.key.is_some());
+    let has_key = |replica| seen.key_report(replica).is_some();
     volume.encryption.is_none() && seen.with_joining(volume).any(has_key)
 }
 
@@ -58,13 +56,12 @@ pub fn list(seen: &StatusReport) -> api::ListKeysResponse {
         known.map(|key| (key.clone(), BTreeSet::new())).collect();
     let mut unheard = Vec::new();
     for (volume, replica) in replicas(seen) {
-        let said = seen.report(replica).and_then(|report| report.key.as_ref());
+        let said = seen.key_report(replica);
         if let Some(said) = said {
             needs.entry(said.key.id()).or_default().insert(handle(volume));
         }
         // A key that is asked for may yet be wrapped with any version.
-        let asked = volume.encryption.as_ref().map(|encryption| encryption.asked);
-        let asked = asked.or_else(|| is_forgotten(seen, volume).then_some(0));
+        let asked = volume.key_asked().or_else(|| is_forgotten(seen, volume).then_some(0));
         if asked.is_some_and(|asked| said.is_none_or(|said| said.asked < asked)) {
             unheard.push(seen.name_of(replica.node).to_owned());
         }
@@ -122,8 +119,7 @@ fn problems(seen: &StatusReport) -> impl Iterator<Item = (&String, &String)> {
 pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     let mut missing: BTreeMap<KeyId, (BTreeSet<NodeId>, BTreeSet<String>)> = BTreeMap::new();
     for (volume, replica) in replicas(seen) {
-        let said = seen.report(replica).and_then(|report| report.key.as_ref());
-        if let Some(said) = said.filter(|said| said.is_missing) {
+        if let Some(said) = seen.key_report(replica).filter(|said| said.is_missing) {
             let (nodes, volumes) = missing.entry(said.key.id()).or_default();
             nodes.insert(replica.node);
             volumes.insert(handle(volume));
@@ -161,7 +157,7 @@ fn rekey(seen: &StatusReport, volume: &Volume) -> Option<api::HealthReason> {
 }
 
 pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
-    let used = seen.state.volumes().filter_map(|volume| Some(&volume.encryption.as_ref()?.key));
+    let used = seen.state.volumes().filter_map(Volume::key);
     let used = BTreeSet::from_iter(used).into_iter().filter_map(|name| seen.state.keys().get(name));
     let unsaved = used.filter(|key| !key.is_saved).map(|key| {
         let message = format!(

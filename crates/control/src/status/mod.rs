@@ -1,20 +1,14 @@
 //! The cluster's health and the reasons for it. `docs/guide/trouble.md` has a remedy for each code.
 
 mod backups;
-pub mod conditions;
-mod disks;
-mod doubts;
 pub mod keys;
-mod moves;
 mod nodes;
 mod notes;
-mod onsets;
 mod pools;
 mod progress;
 pub mod security;
 mod snapshots;
-mod standstills;
-mod volumes;
+pub mod volumes;
 
 use ballast_api::v1 as api;
 use ballast_block::{GroupId, ShardId};
@@ -22,32 +16,33 @@ use ballast_cluster::health::Provisioning;
 use ballast_cluster::{PoolState, ReplicaState};
 use ballast_node::config::Contact;
 
+use crate::onsets::Onsets;
 use crate::report::ancestry::listed;
 use crate::report::{StatusReport, count};
 
 pub use nodes::removal_waits_for;
-use onsets::Onsets;
 pub use pools::least_disk_bytes;
-use standstills::Standstills;
-pub use volumes::all_maps_are_damaged;
 
 /// What this process remembers from one status to the next.
 #[derive(Default)]
 pub struct Watcher {
-    onsets: Onsets,
-    standstills: Standstills,
+    /// When each reason began, in wall-clock milliseconds, by code and object.
+    onsets: Onsets<(String, String), (), u64>,
     progress: progress::Progress,
 }
 
 impl Watcher {
     /// The answer to `GetStatus`, with the time at which each reason first appeared.
     pub fn status(&self, seen: &mut StatusReport) -> api::GetStatusResponse {
-        seen.standing_still = self.standstills.watch(seen, seen.taken_at);
-        seen.stuck = self.progress.watch(seen, seen.taken_at);
+        seen.standing_still = self.progress.standing_still(seen, seen.taken_at);
+        seen.stuck = self.progress.stuck(seen, seen.taken_at);
         let mut status = status(seen);
         let now_ms = seen.wall_ms();
-        self.onsets.date(&mut status, now_ms);
+        let key = |reason: &api::HealthReason| (reason.code.clone(), reason.object.clone());
+        let all = status.reasons.iter().chain(&status.notes);
+        let onsets = self.onsets.note(now_ms, all.map(|reason| (key(reason), ())));
         for reason in status.reasons.iter_mut().chain(&mut status.notes) {
+            reason.since_ms = onsets[&key(reason)];
             reason.muted_until_ms = seen.state.notices().muted_until(&reason.code, now_ms);
         }
         status
@@ -56,7 +51,7 @@ impl Watcher {
 
 /// The cluster's health at one moment.
 pub fn status(seen: &StatusReport) -> api::GetStatusResponse {
-    let (mut reasons, (failing, of_disks)) = (Vec::new(), disks::all(seen));
+    let (mut reasons, (failing, of_disks)) = (Vec::new(), pools::disks(seen));
     nodes::own_shards(seen, &mut reasons);
     if let Some(waiting) = &seen.migration {
         // No volume runs yet, so every other reason would be an effect of this one.
@@ -135,7 +130,7 @@ fn quorum(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     if answering >= wanted && seen.leader(GroupId::CLUSTER).is_some() {
         return;
     }
-    reasons.extend(doubts::of_group(seen, GroupId::CLUSTER, None));
+    reasons.extend(volumes::write_in_doubt(seen, GroupId::CLUSTER, None));
     let all = seen.voters();
     let nodes = if all < seen.nodes { "voting nodes" } else { "nodes" };
     let message = if seen.state.nodes().next().is_none() {
@@ -174,7 +169,8 @@ fn counts(seen: &StatusReport) -> api::Counts {
     let state = &seen.state;
     let shown = state.volumes().filter(|volume| !volume.is_deleted()).count();
     let living = || state.volumes().filter(|volume| volume.is_live());
-    let healths = Vec::from_iter(living().map(|volume| conditions::health_of(seen, volume)));
+    let health_of = |volume| volumes::health(volume, &volumes::conditions(seen, volume));
+    let healths = Vec::from_iter(living().map(health_of));
     let health = |wanted: api::VolumeHealth| {
         count(healths.iter().filter(|health| **health == wanted).count())
     };
@@ -184,7 +180,7 @@ fn counts(seen: &StatusReport) -> api::Counts {
     let pools = || state.pools().filter(|pool| !seen.is_taken_out(pool));
     let working = || pools().filter(|pool| seen.pool_state(pool) == PoolState::Ok);
     let kept = state.replicas().filter(|replica| replica.state != ReplicaState::Removed);
-    let known = pools().filter(|pool| pool.state != PoolState::Lost).count();
+    let known = pools().filter(|pool| !pool.is_lost()).count();
     api::Counts {
         nodes: count(state.nodes().count() + missing),
         nodes_up: count(up),
@@ -207,33 +203,26 @@ fn counts(seen: &StatusReport) -> api::Counts {
 mod tests {
     mod troubles;
 
-    use ballast_block::{NodeId, PoolId};
-    use ballast_cluster::pools::PoolCommand;
-    use ballast_cluster::{Command, PoolSpace};
+    use ballast_block::NodeId;
+    use ballast_cluster::PoolSpace;
     use ballast_env::network::Address;
     use ballast_node::cluster_group::Members;
     use ballast_node::groups::{NodeReportV1, ReplicaReportV1};
 
     use super::*;
-    use crate::fixtures::{add_node, leased, status_report};
+    use crate::fixtures::{
+        add_node, leased, node_report, replica_report, report_pool, status_report,
+        status_report_with,
+    };
 
     #[test]
     fn scrub_findings_and_stalled_writes_are_reported() {
-        let mut status_report = status_report(leased(1, 0));
-        let replica = *status_report.state.replicas().next().expect("the volume has one");
-        let mut said = |differing, unrepaired, waits_ms| {
-            let (group_id, replica_id) = (replica.group_id.0, replica.id.0);
-            let report = ReplicaReportV1 {
-                group_id,
-                replica: replica_id,
-                differing,
-                unrepaired,
-                waits_ms,
-                ..ReplicaReportV1::default()
-            };
-            let report = NodeReportV1 { replicas: vec![report], ..NodeReportV1::default() };
-            status_report.reports_mut().insert(ShardId(0), [(replica.node, report)].into());
-            let codes = status(&status_report).reasons.into_iter().map(|reason| reason.code);
+        let state = leased(1, 0);
+        let said = |differing, unrepaired, waits_ms| {
+            let plain = replica_report(state.volumes().next().unwrap());
+            let report = ReplicaReportV1 { differing, unrepaired, waits_ms, ..plain };
+            let seen = status_report_with(&state, node_report([report]));
+            let codes = status(&seen).reasons.into_iter().map(|reason| reason.code);
             let known = ["replicas-differ", "blocks-damaged", "writes-wait"];
             codes.filter(|code| known.contains(&&**code)).collect::<Vec<_>>()
         };
@@ -247,17 +236,15 @@ mod tests {
     fn a_removal_does_not_promise_to_rebuild_a_lost_volume() {
         let mut state = leased(1, 0);
         assert!(removal_waits_for(&state, NodeId(1)).contains("to be rebuilt elsewhere"));
-        let (pool, space) = (PoolId::from_bytes([1; 16]), PoolSpace::default());
-        state.apply(Command::Pool(PoolCommand::Report { pool, space, state: PoolState::Lost }));
+        report_pool(&mut state, PoolSpace::default(), PoolState::Lost);
         assert!(removal_waits_for(&state, NodeId(1)).contains("can't be rebuilt"));
     }
 
     #[test]
     fn overcommitment_beyond_the_limit_is_reported() {
         let mut state = leased(3, 0);
-        let (pool, state_of_pool) = (PoolId::from_bytes([1; 16]), PoolState::Ok);
         let space = PoolSpace { capacity_bytes: 1 << 20, used_bytes: 0 };
-        state.apply(Command::Pool(PoolCommand::Report { pool, space, state: state_of_pool }));
+        report_pool(&mut state, space, PoolState::Ok);
         let mut status_report = status_report(state);
         let mut told = |percent| {
             status_report.overcommit_percent = percent;

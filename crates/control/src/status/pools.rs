@@ -1,13 +1,17 @@
-//! What is wrong with pools, and with their space.
+//! What is wrong with pools, with their space and with their disks.
 
 use ballast_api::v1 as api;
 use ballast_block::ShardId;
 use ballast_block::show::show_size;
 use ballast_cluster::health::{Provisioning, Role};
-use ballast_cluster::{Pool, PoolState, Replica, ReplicaState};
+use ballast_cluster::nodes::replicas_in_the_way;
+use ballast_cluster::planner::Move;
+use ballast_cluster::pools::Condition;
+use ballast_cluster::volumes::handle;
+use ballast_cluster::{Pool, PoolState, Replica};
 use ballast_node::offline::format::disk_for;
 
-use super::degraded;
+use super::{degraded, reason};
 use crate::report::StatusReport;
 
 /// A pool with less free space than this percentage is nearly full. Matches the alert rule.
@@ -24,12 +28,10 @@ fn lost_volumes(seen: &StatusReport, pool: &Pool) -> String {
     let mut left = Vec::new();
     for volume in seen.state.volumes() {
         let all: Vec<&Replica> = seen.counted(volume).collect();
-        let is_lost = |replica: &&&Replica| replica.state == ReplicaState::Lost;
-        if !all.iter().any(|replica| replica.pool == pool.id && replica.state == ReplicaState::Lost)
-        {
+        if !all.iter().any(|replica| replica.pool == pool.id && replica.is_lost()) {
             continue;
         }
-        match all.iter().filter(is_lost).count() {
+        match all.iter().filter(|replica| replica.is_lost()).count() {
             lost if lost == all.len() => gone.push(volume.name.as_str()),
             lost if lost * 2 >= all.len() && seen.leader(volume.part.group_id).is_none() => {
                 left.push(volume.name.as_str())
@@ -83,9 +85,8 @@ pub fn pool(seen: &StatusReport, pool: &Pool, reasons: &mut Vec<api::HealthReaso
     match seen.pool_state(pool) {
         PoolState::Lost if ballast_cluster::nodes::is_leaving(&seen.state, pool.node) => {}
         PoolState::Lost => {
-            let lost = |r: &&Replica| r.pool == pool.id && r.state == ReplicaState::Lost;
-            let serves = |other: &Pool| other.state != PoolState::Lost;
-            let remedy = match seen.state.pools_of(pool.node, pool.shard).any(serves) {
+            let lost = |r: &&Replica| r.pool == pool.id && r.is_lost();
+            let remedy = match seen.state.has_serving_pool(pool.place()) {
                 // The pool was replaced. Any replicas left in it are of volumes without a majority.
                 true if !seen.state.replicas_on(pool.node).any(|r| lost(&r)) => return,
                 true => lost_volumes(seen, pool),
@@ -121,7 +122,7 @@ pub fn pool(seen: &StatusReport, pool: &Pool, reasons: &mut Vec<api::HealthReaso
                 "{name} is full: writes that add blocks wait; delete or trim, or enlarge it{held}"
             ),
         );
-    } else if free < pool.space.capacity_bytes / 100 * NEARLY_FULL_PERCENT {
+    } else if free < pool.space.share(NEARLY_FULL_PERCENT) {
         let (free, remedy) = (show_size(free), "delete or trim (USED in `ballastctl volume list`)");
         add("pool-nearly-full", format!("{name} has {free} left: {remedy}{held}"));
     }
@@ -180,4 +181,110 @@ pub fn provisioned(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
          add pools or delete volumes before they fill up"
     );
     reasons.push(degraded("overcommitted", "", message));
+}
+
+/// What there is to say about disks: the reasons that make the cluster degraded, and the notes.
+pub fn disks(seen: &StatusReport) -> (Vec<api::HealthReason>, Vec<api::HealthReason>) {
+    // Most of the time no pool needs the plan.
+    let moves = std::cell::LazyCell::new(|| seen.moves());
+    let (mut reasons, mut notes) = (Vec::new(), Vec::new());
+    for pool in seen.state.pools().filter(|pool| !pool.is_lost() && !seen.is_taken_out(pool)) {
+        let about = |severity, code, message| api::HealthReason {
+            node: pool.node.0,
+            ..reason(severity, code, &pool.id.to_string(), message)
+        };
+        let (id, on) = (pool.id, seen.name_of(pool.node));
+        if seen.live_pool(pool).is_some_and(|report| report.disk_stalls) {
+            let message = format!(
+                "the disk of pool {id} of {on} has not answered an operation for several seconds, \
+                 so others lead: check the disk and its cable (docs/guide/pools.md)"
+            );
+            reasons.push(about(api::ClusterHealth::Degraded, "disk-stalled", message));
+        }
+        if pool.disk.condition == Condition::Failing {
+            let left = progress(seen, pool, &moves);
+            let message = format!(
+                "reads of pool {id} of {on} have failed in several places: check its disk, and \
+                 replace it (docs/guide/pools.md); {left}"
+            );
+            reasons.push(about(api::ClusterHealth::Degraded, "disk-failing", message));
+        } else if pool.disk.is_retired {
+            let message = format!("pool {id} of {on} is retired; {}", progress(seen, pool, &moves));
+            notes.push(about(api::ClusterHealth::Ok, "pool-retired", message));
+        }
+        let found = [
+            ("disk-slow", slow(seen, pool)),
+            ("disk-class-differs", misplaced(seen, pool)),
+            ("pool-in-memory", in_memory(seen, pool)),
+            ("disk-grown", grown(seen, pool)),
+        ];
+        let note =
+            |(code, message): (_, Option<_>)| Some(about(api::ClusterHealth::Ok, code, message?));
+        notes.extend(found.into_iter().filter_map(note));
+    }
+    (reasons, notes)
+}
+
+fn progress(seen: &StatusReport, pool: &Pool, moves: &[Move]) -> String {
+    if replicas_in_the_way(&seen.state, pool.node).any(|replica| replica.pool == pool.id) {
+        return seen
+            .plan(moves.iter().filter(|planned| planned.concerns(&seen.state, pool)))
+            .to_string();
+    }
+    // A first pool also has the node's vote.
+    match seen.state.is_emptied(pool) {
+        true => "it is empty, and its disk can be taken out or replaced".to_owned(),
+        false => "it is empty, and can be replaced with `ballastctl pool replace`".to_owned(),
+    }
+}
+
+fn slow(seen: &StatusReport, pool: &Pool) -> Option<String> {
+    let (id, on) = (pool.id, seen.name_of(pool.node));
+    (pool.disk.condition == Condition::Slow).then(|| {
+        let micros = seen.live_pool(pool).and_then(|report| report.write_micros);
+        let now = micros.map_or_default(|micros| format!(" ({} ms now)", micros / 1000));
+        format!(
+            "within the last hour the disk of pool {id} of {on} stalled, or its writes took much \
+             longer than its partners'{now}, so others lead: check the disk, or retire it \
+             (docs/guide/pools.md)"
+        )
+    })
+}
+
+/// A replacement disk gets its pool's replicas whatever its class, and a class can be changed.
+fn misplaced(seen: &StatusReport, pool: &Pool) -> Option<String> {
+    let mut volumes = seen
+        .state
+        .volumes()
+        .filter(|volume| !pool.disk.is_of(volume.disks) && !volume.goal.moves_to_class)
+        .filter(|volume| seen.counted(volume).any(|replica| replica.pool == pool.id));
+    let (first, id, on) = (volumes.next()?, pool.id, seen.name_of(pool.node));
+    Some(format!(
+        "pool {id} of {on} has replicas that ask for another class of disks ({}), such as that of \
+         volume {} for {}: correct the class in that node's file, or name the volume's again or \
+         another (`ballastctl volume set --disks`)",
+        1 + volumes.count(),
+        handle(first),
+        first.disks?
+    ))
+}
+
+fn in_memory(seen: &StatusReport, pool: &Pool) -> Option<String> {
+    let live = seen.live_pool(pool).filter(|report| report.pool_in_memory)?;
+    let (path, on) = (&live.pool_path, seen.name_of(pool.node));
+    Some(format!(
+        "pool {path} of {on} lies in memory: all that it acknowledges is gone when its machine \
+         restarts; except for tests, replace it by a disk"
+    ))
+}
+
+fn grown(seen: &StatusReport, pool: &Pool) -> Option<String> {
+    let live =
+        seen.live_pool(pool).filter(|report| report.pool_unused > 0 || report.pool_outgrown)?;
+    let (path, on) = (&live.pool_path, seen.name_of(pool.node));
+    let what = match live.pool_unused {
+        0 => "is larger than its pool can grow: to use all of it, replace the pool".to_owned(),
+        by => format!("has grown by {}: restart that node, and its pool takes that", show_size(by)),
+    };
+    Some(format!("the disk {path} of {on} {what} (docs/guide/pools.md)"))
 }

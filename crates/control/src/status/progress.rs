@@ -1,45 +1,69 @@
-//! Notices volumes whose creation, change of replicas or deletion gets no further, whatever the
-//! cause, by comparing one status with the last.
+//! Notices replicas that are behind and get no further, and volumes whose creation, change of
+//! replicas or deletion gets no further, whatever the cause.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use ballast_api::v1 as api;
-use ballast_block::VolumeId;
 use ballast_block::show::show_seconds;
+use ballast_block::{ReplicaId, VolumeId};
 use ballast_cluster::replicas::{Stage, other_pool};
 use ballast_cluster::volumes::handle;
 use ballast_cluster::{Replica, ReplicaState, Volume, VolumePhase};
 use ballast_env::clock::Instant;
 
 use super::degraded;
+use crate::onsets::Onsets;
 use crate::report::StatusReport;
 
 const STUCK_AFTER: Duration = Duration::from_mins(1);
+
+/// How long a replica must stand still to be reported: longer than an election and a reconnect.
+const STILL_MIN: Duration = Duration::from_secs(15);
 
 /// What changes while work on a volume goes on: the revision of its changes, and each replica's
 /// state and copied bytes. The log's end counts only for a replica that joins.
 type Mark = (u64, Vec<(ReplicaState, Option<u64>, Option<u64>)>);
 
-/// The mark of each volume with work under way, and since when it has been that one.
 #[derive(Default)]
-pub struct Progress(Mutex<BTreeMap<VolumeId, (Mark, Instant)>>);
+pub struct Progress {
+    /// The mark of each volume with work under way.
+    volumes: Onsets<VolumeId, Mark, Instant>,
+    /// The last entry of each replica that is behind.
+    replicas: Onsets<ReplicaId, u64, Instant>,
+}
 
 impl Progress {
     /// The volumes that have made no progress for long, and for how long.
-    pub fn watch(&self, seen: &StatusReport, now: Instant) -> Vec<(VolumeId, Duration)> {
-        let mut known = self.0.lock().expect("a panic ends the process");
-        let busy =
-            seen.state.volumes().filter(|volume| work(seen, volume).is_some()).map(|volume| {
-                let mark = mark(seen, volume);
-                let same = known.get(&volume.id).filter(|(last, _)| *last == mark);
-                (volume.id, (mark, same.map_or(now, |entry| entry.1)))
-            });
-        *known = busy.collect();
-        let lasts = known.iter().map(|(&id, (_, since))| (id, now.since(*since)));
-        lasts.filter(|(_, lasts)| *lasts >= STUCK_AFTER).collect()
+    pub fn stuck(&self, seen: &StatusReport, now: Instant) -> Vec<(VolumeId, Duration)> {
+        let busy = seen.state.volumes().filter(|volume| work(seen, volume).is_some());
+        let onsets = self.volumes.note(now, busy.map(|volume| (volume.id, mark(seen, volume))));
+        lasting(onsets, now, STUCK_AFTER).collect()
     }
+
+    /// The same for replicas that catch up from the log. A leader reports on its resyncs itself.
+    pub fn standing_still(
+        &self,
+        seen: &StatusReport,
+        now: Instant,
+    ) -> BTreeMap<ReplicaId, Duration> {
+        let behind = seen.state.replicas().filter_map(|replica| {
+            let (own, (_, leader)) = (seen.report(replica)?, seen.leader(replica.group_id)?);
+            let lacks = own.last_index < leader.last_index && !seen.in_sync(replica);
+            // Between two attempts of a resync the log has stood still, but the replica has not.
+            (lacks && seen.rebuild(replica).is_none()).then_some((replica.id, own.last_index))
+        });
+        lasting(self.replicas.note(now, behind), now, STILL_MIN).collect()
+    }
+}
+
+fn lasting<K>(
+    onsets: BTreeMap<K, Instant>,
+    now: Instant,
+    least: Duration,
+) -> impl Iterator<Item = (K, Duration)> {
+    let all = onsets.into_iter().map(move |(key, since)| (key, now.since(since)));
+    all.filter(move |(_, lasts)| *lasts >= least)
 }
 
 /// The work under way. A change that waits for its clones leaves the progress to theirs, and a
@@ -118,12 +142,11 @@ fn cause(seen: &StatusReport, volume: &Volume, replica: &Replica) -> Option<Stri
 
 #[cfg(test)]
 mod tests {
-    use ballast_cluster::Command;
     use ballast_cluster::replicas::ReplicaCommand;
     use ballast_node::groups::NodeReportV1;
 
     use super::*;
-    use crate::fixtures::{add_volume, status_report, with_snapshots};
+    use crate::fixtures::{add_volume, status_report_with, with_snapshots};
 
     #[test]
     fn a_replica_without_another_pool_is_reported_also_once_its_volume_is_ready() {
@@ -132,19 +155,16 @@ mod tests {
         let replica = *state.replica(volume.part.replicas[0]).unwrap();
         for work in ["creation", "creation of a replica"] {
             let not_created = [(replica.id.0, "no slot".to_owned())].into();
-            let (mut report, progress) = (status_report(state.clone()), Progress::default());
             let of_node = NodeReportV1 { not_created, ..Default::default() };
-            report.seen.add([(state.place_of(&replica), of_node)].into());
+            let (mut report, progress) = (status_report_with(&state, of_node), Progress::default());
             let (begun, mut reasons) = (Instant::default(), Vec::new());
-            progress.watch(&report, begun);
-            report.stuck = progress.watch(&report, begun.after(STUCK_AFTER));
+            progress.stuck(&report, begun);
+            report.stuck = progress.stuck(&report, begun.after(STUCK_AFTER));
             all(&report, &mut reasons);
             let said = &reasons[0].message;
             assert!(said.starts_with(&format!("the {work} of volume db")), "{said}");
             assert!(said.contains("no slot; no other pool can take it"), "{said}");
-            state.apply(Command::Replica(ReplicaCommand::GroupFormed {
-                group_id: volume.part.group_id,
-            }));
+            state.apply(ReplicaCommand::GroupFormed { group_id: volume.part.group_id }.into());
         }
     }
 }

@@ -159,8 +159,7 @@ fn bases(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
 
 #[cfg(test)]
 mod tests {
-    use ballast_block::{NodeId, PoolId, Sequence, ShardId, SnapshotId, VolumeId};
-    use ballast_cluster::pools::PoolCommand;
+    use ballast_block::{Sequence, SnapshotId, VolumeId};
     use ballast_cluster::replicas::ReplicaCommand;
     use ballast_cluster::snapshots::SnapshotCommand;
     use ballast_cluster::volumes::VolumeCommand;
@@ -172,12 +171,18 @@ mod tests {
 
     use super::super::status;
     use super::*;
-    use crate::fixtures::{apply_to_volume, cut, status_report, with_snapshots};
+    use crate::fixtures::{
+        apply_to_volume, cut, node_report, replica_report, report_pool, status_report,
+        status_report_with, with_snapshots,
+    };
 
     fn said(state: &ClusterState, report: NodeReportV1, code: &str) -> Option<api::HealthReason> {
-        let mut status_report = status_report(state.clone());
-        status_report.reports_mut().insert(ShardId(0), [(NodeId(1), report)].into());
-        status(&status_report).reasons.into_iter().find(|reason| reason.code == code)
+        let seen = status_report_with(state, report);
+        status(&seen).reasons.into_iter().find(|reason| reason.code == code)
+    }
+
+    fn leader_report(volume: &Volume) -> ReplicaReportV1 {
+        ReplicaReportV1 { role_name: "leader".to_owned(), ..replica_report(volume) }
     }
 
     /// Also returns the report that made it ready.
@@ -207,7 +212,7 @@ mod tests {
             key: None,
             profile: Default::default(),
         });
-        let clone = apply_to_volume(&mut state, Command::Snapshot(command));
+        let clone = apply_to_volume(&mut state, command);
         (state, volume, clone)
     }
 
@@ -240,22 +245,16 @@ mod tests {
         let command = SnapshotCommand::RollbackVolume(RollbackVolume {
             volume: taken.volume,
             snapshot: taken.cuts[0].snapshot,
-            seen_rollbacks: 0,
-            keep: None,
-            force: false,
-            skip_damaged: false,
-            at_ms: 0,
+            ..Default::default()
         });
-        let volume = apply_to_volume(&mut state, Command::Snapshot(command));
+        let volume = apply_to_volume(&mut state, command);
         let notes = status(&status_report(state.clone())).notes;
         let note = notes.iter().find(|note| note.code == "rolling-back" && note.object == "v-000");
         assert!(note.unwrap().message.ends_with("to have a leader"), "{note:?}");
         let stuck = |rewrite: RewriteReportV1, code| {
             let rewrite = Some(RewriteReportV1 { number: volume.snapshot_revision, ..rewrite });
-            let (group_id, role_name) = (volume.part.group_id.0, "leader".to_owned());
-            let replicas =
-                vec![ReplicaReportV1 { group_id, role_name, rewrite, ..Default::default() }];
-            said(&state, NodeReportV1 { replicas, ..Default::default() }, code).unwrap().message
+            let leader = ReplicaReportV1 { rewrite, ..leader_report(&volume) };
+            said(&state, node_report([leader]), code).unwrap().message
         };
         let damaged = RewriteReportV1 { damaged_offset: Some(8192), ..Default::default() };
         let damaged = stuck(damaged, "rewrite-damaged");
@@ -268,10 +267,8 @@ mod tests {
     fn a_full_pool_names_what_snapshots_hold() {
         let state = with_snapshots(1, 1);
         let held = |history_bytes| {
-            let replicas = vec![ReplicaReportV1 { history_bytes, ..Default::default() }];
-            said(&state, NodeReportV1 { replicas, ..Default::default() }, "pool-full")
-                .unwrap()
-                .message
+            let report = node_report([ReplicaReportV1 { history_bytes, ..Default::default() }]);
+            said(&state, report, "pool-full").unwrap().message
         };
         assert!(!held(0).contains("snapshots hold"));
         assert!(held(3 << 30).contains("snapshots hold 3 GiB"));
@@ -284,10 +281,8 @@ mod tests {
         let counts = status(&status_report(state.clone())).counts.unwrap();
         assert_eq!((counts.volumes, counts.snapshots, counts.promised_bytes), (1, 1, 1 << 20));
 
-        let (group_id, replica) = (clone.part.group_id.0, clone.part.replicas[0].0);
         let report =
-            ReplicaReportV1 { group_id, replica, base_missing: true, ..Default::default() };
-        let report = NodeReportV1 { replicas: vec![report], ..Default::default() };
+            node_report([ReplicaReportV1 { base_missing: true, ..replica_report(&clone) }]);
         let missing = said(&state, report.clone(), "base-missing").unwrap();
         assert_eq!(missing.object, volume.to_string());
         assert!(missing.message.contains("v-000 (deleted, "), "{}", missing.message);
@@ -299,17 +294,10 @@ mod tests {
     #[test]
     fn a_clone_of_a_damaged_map_is_not_promised_a_rebuild() {
         let (state, source, clone) = with_a_clone();
-        let of = |volume: &Volume| ReplicaReportV1 {
-            group_id: volume.part.group_id.0,
-            replica: volume.part.replicas[0].0,
-            role_name: "leader".to_owned(),
-            ..Default::default()
-        };
-        let replicas = vec![
-            ReplicaReportV1 { map_lost: true, ..of(state.volume(source).unwrap()) },
-            ReplicaReportV1 { base_missing: true, ..of(&clone) },
-        ];
-        let report = NodeReportV1 { replicas, ..Default::default() };
+        let report = node_report([
+            ReplicaReportV1 { map_lost: true, ..leader_report(state.volume(source).unwrap()) },
+            ReplicaReportV1 { base_missing: true, ..leader_report(&clone) },
+        ]);
         assert_eq!(said(&state, report.clone(), "base-missing"), None);
         let damaged = said(&state, report, "map-damaged").unwrap().message;
         assert!(damaged.contains("no other copy"), "{damaged}");
@@ -319,16 +307,13 @@ mod tests {
     fn a_clone_that_keeps_a_deleted_snapshot_on_a_tight_pool_is_named() {
         let (mut state, _, clone) = with_a_clone();
         let note_at = |state: &mut ClusterState, used_bytes| {
-            let pool = PoolId::from_bytes([1; 16]);
-            let space = PoolSpace { capacity_bytes: 100 << 20, used_bytes };
-            state.apply(Command::Pool(PoolCommand::Report { pool, space, state: PoolState::Ok }));
+            report_pool(state, PoolSpace { capacity_bytes: 100 << 20, used_bytes }, PoolState::Ok);
             let notes = status(&status_report(state.clone())).notes;
             notes.into_iter().find(|note| note.code == "source-kept")
         };
         let mut creating = state.clone();
         state.apply(Command::Replica(ReplicaCommand::Ready { replica: clone.part.replicas[0] }));
-        state
-            .apply(Command::Replica(ReplicaCommand::GroupFormed { group_id: clone.part.group_id }));
+        state.apply(ReplicaCommand::GroupFormed { group_id: clone.part.group_id }.into());
         assert_eq!(note_at(&mut state, 90 << 20), None, "the snapshot is still listed");
         let snapshot = clone.base().unwrap().snapshot;
         state.apply(Command::Snapshot(SnapshotCommand::Delete { snapshot, force: false }));

@@ -1,25 +1,25 @@
-//! What is wrong with volumes.
+//! What is wrong with volumes, and the health that follows from that.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_api::v1 as api;
-use ballast_block::NodeId;
+use ballast_api::v1::{self as api, Effect};
 use ballast_block::show::show_seconds;
+use ballast_block::{GroupId, NodeId};
 use ballast_cluster::health::{Redundancy, Role};
 use ballast_cluster::volumes::handle;
-use ballast_cluster::{Replica, ReplicaState, Volume};
+use ballast_cluster::{Replica, Volume, VolumePhase};
 use ballast_node::groups::ReplicaReportV1;
 
 use super::pools::too_small;
-use super::{degraded, doubts, unavailable};
+use super::{degraded, unavailable};
 use crate::report::{StatusReport, count};
 
 /// How long a write must wait for space to be reported. Shorter waits are normal in a busy pool.
 const WAITS_MIN: Duration = Duration::from_secs(5);
 
 /// The code of the reason for a volume without a leader.
-pub const UNAVAILABLE: &str = "volume-unavailable";
+const UNAVAILABLE: &str = "volume-unavailable";
 
 const DIVERGED: &str = "it has diverged, with acknowledged writes that the volume has lost: export it \
     if you need them, then move it or replace its pool (docs/guide/trouble.md)";
@@ -37,12 +37,12 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     }
 }
 
-pub fn of_one(seen: &StatusReport, volume: &Volume) -> Vec<api::HealthReason> {
+fn of_one(seen: &StatusReport, volume: &Volume) -> Vec<api::HealthReason> {
     let (name, mut reasons) = (&handle(volume), Vec::new());
     match seen.redundancy(volume) {
         Redundancy::Unavailable => {
-            reasons.extend(doubts::of_group(seen, volume.part.group_id, Some(name)));
-            reasons.extend(doubts::of_survivor(seen, volume.part.group_id, name));
+            reasons.extend(write_in_doubt(seen, volume.part.group_id, Some(name)));
+            reasons.extend(survivor_awaited(seen, volume.part.group_id, name));
             let message = why_unavailable(seen, volume);
             reasons.push(unavailable(UNAVAILABLE, name, message));
         }
@@ -51,7 +51,7 @@ pub fn of_one(seen: &StatusReport, volume: &Volume) -> Vec<api::HealthReason> {
         }
         // Without a quorum, this node may not have learnt that a new volume became ready.
         Redundancy::Unknown => {
-            reasons.extend(doubts::of_group(seen, volume.part.group_id, Some(name)));
+            reasons.extend(write_in_doubt(seen, volume.part.group_id, Some(name)));
         }
         Redundancy::Ok => {}
     }
@@ -59,6 +59,43 @@ pub fn of_one(seen: &StatusReport, volume: &Volume) -> Vec<api::HealthReason> {
         add(seen, volume, &mut reasons);
     }
     reasons
+}
+
+/// The reason for a group without a leader, if only an absent node can tell whether a damaged last
+/// write was acknowledged. `volume` is `None` for the cluster group.
+pub fn write_in_doubt(
+    seen: &StatusReport,
+    group_id: GroupId,
+    volume: Option<&str>,
+) -> Option<api::HealthReason> {
+    let doubt = seen.doubt(group_id)?;
+    let name = |node: &NodeId| seen.name_of(*node);
+    let damaged = Vec::from_iter(doubt.damaged.iter().map(name));
+    let absent = Vec::from_iter(doubt.absent.iter().map(name));
+    let command = |node| format!("`ballastctl pool accept-loss --node {node} --reason TEXT`");
+    let commands = Vec::from_iter(damaged.iter().map(command)).join(" and ");
+    let (damaged, absent) = (damaged.join(" and "), absent.join(" and "));
+    let group = volume.map_or("the cluster group".to_owned(), |name| format!("volume {name}"));
+    let message = format!(
+        "{group} waits for {absent}: its last write is damaged on {damaged}, and may have been \
+         acknowledged. Start {absent}. If that is impossible, {commands} goes on without the write"
+    );
+    Some(unavailable("write-in-doubt", volume.unwrap_or_default(), message))
+}
+
+/// The reason for a recovered volume without a leader, if another survivor may have later data.
+fn survivor_awaited(
+    seen: &StatusReport,
+    group_id: GroupId,
+    volume: &str,
+) -> Option<api::HealthReason> {
+    let node = seen.name_of(seen.awaited_survivor(group_id)?);
+    let message = format!(
+        "volume {volume} was recovered, and waits for {node}, which may have later data. Start \
+         {node}. If its disk is lost, `ballastctl pool replace --node {node} --force --reason TEXT` \
+         goes on without it"
+    );
+    Some(unavailable("survivor-awaited", volume, message))
 }
 
 /// Describes a volume's missing or lagging replicas and their progress.
@@ -95,7 +132,7 @@ fn why_lacking(seen: &StatusReport, volume: &Volume, replica: &Replica) -> Strin
         _ if let Some(rebuild) = seen.rebuild(replica) => {
             return format!("is being rebuilt: {rebuild}");
         }
-        _ if replica.state == ReplicaState::Lost => "is lost with its pool",
+        _ if replica.is_lost() => "is lost with its pool",
         _ if seen.node_report(replica.node).is_none() => {
             "is away, and catches up by itself when its node is back"
         }
@@ -119,7 +156,7 @@ fn why_lacking(seen: &StatusReport, volume: &Volume, replica: &Replica) -> Strin
 /// What keeps a volume from being used.
 fn why_unavailable(seen: &StatusReport, volume: &Volume) -> String {
     let all: Vec<&Replica> = seen.counted(volume).collect();
-    let lost = all.iter().filter(|replica| replica.state == ReplicaState::Lost).count();
+    let lost = all.iter().filter(|replica| replica.is_lost()).count();
     let name = &handle(volume);
     if seen.is_locked(volume) {
         return format!(
@@ -262,11 +299,8 @@ fn stalled(seen: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthRe
 }
 
 /// The volume's replicas that count, without those that are lost with their pools.
-pub fn not_lost<'a>(
-    seen: &'a StatusReport,
-    volume: &'a Volume,
-) -> impl Iterator<Item = &'a Replica> {
-    seen.counted(volume).filter(|replica| replica.state != ReplicaState::Lost)
+fn not_lost<'a>(seen: &'a StatusReport, volume: &'a Volume) -> impl Iterator<Item = &'a Replica> {
+    seen.counted(volume).filter(|replica| !replica.is_lost())
 }
 
 fn has_damaged_map(seen: &StatusReport, replica: &Replica) -> bool {
@@ -350,7 +384,7 @@ fn waiting(seen: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthRe
     let (name, waits) = (&handle(volume), waits.as_secs());
     let mut replicas = seen.counted(volume);
     let is_too_small = |replica: &&Replica| {
-        let pool = seen.state.pool(replica.pool).filter(|_| replica.state != ReplicaState::Lost);
+        let pool = seen.state.pool(replica.pool).filter(|_| !replica.is_lost());
         pool.is_some_and(|pool| too_small(seen, pool).is_some())
     };
     // A stopped node holds no write back, provided that the others are a majority.
@@ -396,5 +430,77 @@ fn scrubbed(seen: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthR
         let message =
             format!("volume {name} has damaged blocks on a disk ({unrepaired}), and {remedy}");
         reasons.push(degraded("blocks-damaged", name, message));
+    }
+}
+
+/// The worst effect among a volume's conditions. A volume that serves nothing is unavailable, also
+/// if its data is lost.
+pub fn health(volume: &Volume, conditions: &[api::VolumeCondition]) -> api::VolumeHealth {
+    let has = |effect| conditions.iter().any(|condition| condition.effect() == effect);
+    if volume.phase_for_users() != VolumePhase::Ready {
+        api::VolumeHealth::Unspecified
+    } else if has(Effect::Inaccessible)
+        || conditions.iter().any(|condition| condition.code == UNAVAILABLE)
+    {
+        api::VolumeHealth::Unavailable
+    } else if has(Effect::DataLoss) {
+        api::VolumeHealth::DataLoss
+    } else if has(Effect::Degraded) {
+        api::VolumeHealth::Degraded
+    } else {
+        api::VolumeHealth::Ok
+    }
+}
+
+/// What each reason of a volume means for its users.
+pub fn conditions(seen: &StatusReport, volume: &Volume) -> Vec<api::VolumeCondition> {
+    let condition = |api::HealthReason { code, message, .. }| api::VolumeCondition {
+        effect: effect(seen, volume, &code).into(),
+        code,
+        message,
+    };
+    of_one(seen, volume).into_iter().map(condition).collect()
+}
+
+/// Data counts as lost only if no replica that is away could have it.
+fn effect(seen: &StatusReport, volume: &Volume, code: &str) -> Effect {
+    let mut kept = not_lost(seen, volume);
+    match code {
+        UNAVAILABLE if kept.next().is_none() => Effect::DataLoss,
+        "blocks-damaged" if kept.all(|replica| seen.report(replica).is_some()) => Effect::DataLoss,
+        "map-damaged" if all_maps_are_damaged(seen, volume) => Effect::DataLoss,
+        UNAVAILABLE | "write-in-doubt" | "survivor-awaited" | "writes-wait" => Effect::Inaccessible,
+        _ => Effect::Degraded,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_cluster::{ClusterState, PoolSpace, PoolState};
+
+    use super::*;
+    use crate::fixtures::{leased, node_report, replica_report, report_pool, status_report_with};
+
+    #[test]
+    fn each_cause_has_its_effect() {
+        let mut state = leased(1, 0);
+        let found = |state: &ClusterState, report, code: &str| {
+            let seen = status_report_with(state, node_report([report]));
+            let all = seen.volume(state.volumes().next().unwrap()).conditions;
+            all.iter().find(|condition| condition.code == code).map(|condition| condition.effect())
+        };
+        let volume = state.volumes().next().unwrap().clone();
+        let plain = || replica_report(&volume);
+        for (report, code, effect) in [
+            (ReplicaReportV1 { differing: 1, ..plain() }, "replicas-differ", Effect::Degraded),
+            (ReplicaReportV1 { waits_ms: 60_000, ..plain() }, "writes-wait", Effect::Inaccessible),
+            (ReplicaReportV1 { unrepaired: 1, ..plain() }, "blocks-damaged", Effect::DataLoss),
+            (ReplicaReportV1 { map_lost: true, ..plain() }, "map-damaged", Effect::DataLoss),
+            (plain(), "volume-unavailable", Effect::Inaccessible),
+        ] {
+            assert_eq!(found(&state, report, code), Some(effect), "{code}");
+        }
+        report_pool(&mut state, PoolSpace::default(), PoolState::Lost);
+        assert_eq!(found(&state, plain(), "volume-unavailable"), Some(Effect::DataLoss));
     }
 }

@@ -17,7 +17,7 @@ use crate::fixtures::{add_volume, cluster, status_report, with_snapshots};
 use crate::pools::{to_replace, waits_for_election};
 use crate::report::StatusReport;
 use crate::status::progress::Progress;
-use crate::status::{Standstills, keys, status};
+use crate::status::{keys, status};
 
 const MIB: u64 = 1 << 20;
 
@@ -133,12 +133,12 @@ fn a_stalled_rebuild_says_since_when_and_why_and_no_time_left() {
 
 #[test]
 fn a_replica_whose_log_stands_still_is_not_said_to_catch_up() {
-    let (mut report, standstills, begun) = (well(3), Standstills::default(), Instant::default());
+    let (mut report, progress, begun) = (well(3), Progress::default(), Instant::default());
     fall_behind(&mut report);
     for (seconds, last_index, is_stalled) in [(0, 5, false), (20, 6, false), (40, 6, true)] {
         replica(&mut report, 3).last_index = last_index;
         report.standing_still =
-            standstills.watch(&report, begun.after(Duration::from_secs(seconds)));
+            progress.standing_still(&report, begun.after(Duration::from_secs(seconds)));
         assert_eq!(said(&report).contains("no progress for 20 s"), is_stalled);
         assert_ne!(said(&report).contains("by itself"), is_stalled);
     }
@@ -150,7 +150,7 @@ fn a_creation_without_progress_for_a_minute_is_reported_with_its_cause() {
     report.state = three_nodes();
     let volume = create_db(&mut report.state, 3);
     let after = |report: &mut StatusReport, seconds| {
-        report.stuck = progress.watch(report, begun.after(Duration::from_secs(seconds)));
+        report.stuck = progress.stuck(report, begun.after(Duration::from_secs(seconds)));
         status(report).reasons.into_iter().find(|it| it.code == "no-progress").map(|it| it.message)
     };
     assert_eq!([after(&mut report, 0), after(&mut report, 59)], [None, None]);

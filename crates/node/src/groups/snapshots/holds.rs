@@ -1,7 +1,7 @@
 //! The calls that have a volume's leader hold its hosts' writes for a group of snapshots.
 //!
 //! Only the first call looks for the leader. The others go to the shard that it found, once: while
-//! some volumes hold, there is no time to search. `crates/control/src/snapshot_groups/cut.rs`
+//! some volumes hold, there is no time to search. `crates/control/src/snapshot_groups.rs`
 //! makes the calls, and `crates/volume/src/hold.rs` holds.
 //!
 //! The cluster records the group's members before any leader holds writes. While a volume is

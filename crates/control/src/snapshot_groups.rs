@@ -3,30 +3,32 @@
 //! A pending group has no name, so requests for one name never wait for each other: the first to be
 //! confirmed gets it, and the others return that group or, if they have an id, are refused.
 
-mod cut;
-
 use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_api::{rpc, v1 as api};
-use ballast_block::VolumeId;
+use ballast_block::{Feature, VolumeId};
 use ballast_cluster::backups::{Id, Schedule, calendar};
 use ballast_cluster::snapshot_groups::{
-    self, Confirm, Delete, NoteProblem, SnapshotGroup, SnapshotGroupCommand, SnapshotGroupError,
+    self, Begin, Confirm, ConfirmedCut, Delete, Member, NoteProblem, SnapshotGroup,
+    SnapshotGroupCommand, SnapshotGroupError,
 };
 use ballast_cluster::{
-    ClusterState, Code, Coded, Error, SnapshotPhase, check_snapshot_name, requests,
+    ClusterState, Code, Coded, Error, SnapshotPhase, Volume, check_snapshot_name, numbered,
+    requests,
 };
 use ballast_env::clock::Instant;
+use ballast_env::planted::PlantedBug;
 use ballast_node::controller::{self, Controller, Requeue};
+use ballast_node::groups::{Held, Leader};
 use ballast_secure::Role;
 use ballast_volume::hold::HOLD_MAX;
 use ballast_volume::limits::HOLD_MS_MAX;
+use futures_util::future::{join_all, try_join_all};
 
-use self::cut::Attempt;
 use crate::control::{Control, READY_MAX, is_named, optional_request_id};
 use crate::error::{RequestError, Result, invalid_page_token, volume_unknown};
-use crate::report::ancestry::Clones;
+use crate::report::ancestry::{api_snapshots, clone_names};
 use crate::server::{Audit, CONTROLLERS, Context, Handler, Needs, READERS};
 use crate::snapshots::DELETE_MAX;
 
@@ -88,9 +90,7 @@ impl Handler for rpc::GetSnapshotGroup {
     const NEEDS: Needs = Needs::Joined;
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
-        if request.fresh {
-            cx.read_barrier().await?;
-        }
+        cx.read_barrier_if(request.fresh).await?;
         let find = |state: &ClusterState| {
             let group = state
                 .snapshot_groups()
@@ -111,9 +111,7 @@ impl Handler for rpc::ListSnapshotGroups {
         if !page_token.is_empty() && check_snapshot_name(&page_token).is_err() {
             return Err(invalid_page_token(&page_token));
         }
-        if fresh {
-            cx.read_barrier().await?;
-        }
+        cx.read_barrier_if(fresh).await?;
         Ok(page(&cx.state(), &page_token, page_size))
     }
 }
@@ -140,7 +138,7 @@ impl Handler for rpc::DeleteSnapshotGroup {
         cx.audit.set_changed(group.is_some());
         Ok(api::DeleteSnapshotGroupResponse {
             deleted: group.is_some(),
-            clones: Clones::of(&state, staying).all(),
+            clones: clone_names(&state, staying),
         })
     }
 }
@@ -148,17 +146,13 @@ impl Handler for rpc::DeleteSnapshotGroup {
 fn shown(state: &ClusterState, group: &SnapshotGroup) -> api::SnapshotGroup {
     let mut members = Vec::from_iter(group.snapshots(state));
     members.sort_by_key(|(volume, _)| (&volume.name, volume.id));
-    let clones = Clones::of(state, members.iter().map(|(_, snapshot)| *snapshot));
     let all = group.members.iter().map(|member| member.snapshot);
     let deleted = all.filter(|id| members.iter().all(|(_, snapshot)| snapshot.id != *id));
     api::SnapshotGroup {
         id: group.id.to_string(),
         name: group.name.clone(),
         created_at_ms: group.created_at_ms,
-        snapshots: members
-            .iter()
-            .map(|(volume, snapshot)| clones.snapshot(volume, snapshot))
-            .collect(),
+        snapshots: api_snapshots(state, &members),
         deleted_snapshot_ids: deleted.map(|id| id.to_string()).collect(),
     }
 }
@@ -246,12 +240,8 @@ async fn take_owed(control: &Control, schedule: &Schedule) -> bool {
     let (name, volumes) = {
         let state = control.state();
         let plain = format!("{}-{}", schedule.name, calendar::stamp(control.env.wall_ms()));
-        let numbered = (2_u64..).map(|number| format!("{plain}-{number}"));
-        let mut names = [plain.clone()].into_iter().chain(numbered);
-        let name = names.find(|candidate| state.snapshot_groups().by_name(candidate).is_none());
-        let volumes =
-            state.volumes().filter(|volume| schedule.is_for(volume)).map(|volume| volume.id);
-        (name.expect("the names never end"), Vec::from_iter(volumes))
+        let name = numbered(&plain).find(|name| state.snapshot_groups().by_name(name).is_none());
+        (name.expect("the names never end"), state.volume_ids(|volume| schedule.is_for(volume)))
     };
     let end = control.env.now().after(READY_MAX);
     let wanted =
@@ -259,7 +249,7 @@ async fn take_owed(control: &Control, schedule: &Schedule) -> bool {
     let Err(error) = take(control, wanted).await else { return true };
     let note = NoteProblem { schedule: schedule.seen(), problem: error.to_string() };
     // The next attempt says it again.
-    let _ = control.decide(SnapshotGroupCommand::NoteProblem(note).into()).await;
+    let _ = control.decide(SnapshotGroupCommand::NoteProblem(note)).await;
     false
 }
 
@@ -280,9 +270,9 @@ async fn take(control: &Control, wanted: Wanted<'_>) -> Result<(Id, Effort)> {
         attempts += 1;
         let id = control.new_id();
         let outcome = cut_and_confirm(control, id, wanted).await;
-        if control.state().snapshot_groups().pending().any(|group| group.id == id) {
+        if control.state().snapshot_groups().is_pending(id) {
             // If this fails, the cluster group's leader does it later.
-            let _ = control.decide(SnapshotGroupCommand::Abandon(id).into()).await;
+            let _ = control.decide(SnapshotGroupCommand::Abandon(id)).await;
         }
         let volume = match outcome? {
             Attempt::Cut { held, .. } => {
@@ -303,11 +293,11 @@ async fn take(control: &Control, wanted: Wanted<'_>) -> Result<(Id, Effort)> {
 
 async fn cut_and_confirm(control: &Control, id: Id, wanted: Wanted<'_>) -> Result<Attempt> {
     let Wanted { name, volumes, schedule, end, request } = wanted;
-    let attempt = cut::attempt(control, id, wanted).await?;
+    let attempt = attempt(control, id, wanted).await?;
     if let Attempt::Cut { cuts, .. } = &attempt {
         let (is_owed, schedule) = (schedule.is_some(), schedule.map(Schedule::seen));
         let confirm = Confirm { id, name: name.to_owned(), cuts: cuts.clone(), schedule, request };
-        match control.decide(SnapshotGroupCommand::Confirm(confirm).into()).await {
+        match control.decide(SnapshotGroupCommand::Confirm(confirm)).await {
             // Another backup was cut in between, so these must be cut again.
             Err(error) if is_owed && error.code == Code::Aborted => {
                 let state = control.state();
@@ -317,13 +307,171 @@ async fn cut_and_confirm(control: &Control, id: Id, wanted: Wanted<'_>) -> Resul
             confirmed => confirmed?,
         }
         // The reply may be ahead of this node's state.
-        let is_heard =
-            |state: &ClusterState| state.snapshot_groups().pending().all(|group| group.id != id);
+        let is_heard = |state: &ClusterState| !state.snapshot_groups().is_pending(id);
         if !control.until(end.since(control.env.now()), is_heard).await {
             return Err(RequestError::NotHeard(volumes[0].to_string()).into());
         }
     }
     Ok(attempt)
+}
+
+enum Attempt {
+    /// The group is pending, and its members are ready.
+    Cut {
+        cuts: Vec<ConfirmedCut>,
+        /// The longest of the holds.
+        held: Duration,
+    },
+    /// The volume of this name did not hold until its cut.
+    Missed(String),
+}
+
+/// Makes the pending group `id`, with its volumes cut at one moment (guarantee **one-cut**). Unless
+/// it is cut, the caller must abandon it. Never names a group, and never tries again.
+///
+/// Leaders cut only when all of them hold, and each holds until its own cut is in its log. So every
+/// write in a member was sent before that moment, and every write that was acknowledged by then is
+/// in one.
+async fn attempt(control: &Control, id: Id, wanted: Wanted<'_>) -> Result<Attempt> {
+    let (begin, volumes) = checked(control, id, wanted).await?;
+    let level = control.state().level();
+    let outcome = match level.has(Feature::QueuedCuts) {
+        true => begin_then_hold(control, begin, &volumes, wanted).await?,
+        false => hold_then_begin(control, begin, &volumes).await?,
+    };
+    let (members, answers) = match outcome {
+        Ok(cut) => cut,
+        Err(nth) => return Ok(Attempt::Missed(volumes[nth].name.clone())),
+    };
+
+    for (member, volume) in members.iter().zip(&volumes) {
+        let left = wanted.end.since(control.env.now());
+        if !control.until(left, |state| !state.is_cutting(member.snapshot)).await {
+            return Err(RequestError::NotHeard(volume.name.clone()).into());
+        }
+    }
+    let (cuts, held): (Vec<_>, Vec<_>) = answers.into_iter().unzip();
+    Ok(Attempt::Cut { cuts, held: held.into_iter().max().unwrap_or_default() })
+}
+
+/// The members, each with its cut and the length of its hold; or the number of a volume that
+/// missed.
+type Cuts = Result<(Vec<Member>, Vec<(ConfirmedCut, Duration)>), usize>;
+
+/// Commits the group while no volume holds, so that no hold waits for a disk.
+async fn begin_then_hold(
+    control: &Control,
+    begin: Begin,
+    volumes: &[Volume],
+    wanted: Wanted<'_>,
+) -> Result<Cuts> {
+    let (groups, mut leaders) = (&*control.groups, Vec::new());
+    let outcome = async {
+        // One by one in the order of their ids, so that groups which share volumes can't deadlock.
+        for volume in volumes {
+            leaders.push(Leader::prepare(groups, volume, Some(begin.id)).await?);
+        }
+        let members =
+            ask_for_cuts(control, begin.clone(), wanted.end.since(control.env.now())).await?;
+        let caught_up = join_all(leaders.iter().map(|leader| leader.catch_up(groups))).await;
+        if let Some(nth) = caught_up.iter().position(|&has_caught_up| !has_caught_up) {
+            return Ok(Err(nth));
+        }
+        if control.env.is_planted(PlantedBug::CutBeforeAllHold) {
+            let alone = async |(leader, member): (&Leader, &Member)| {
+                leader.hold(groups).await?.end_at_cut(groups, member.snapshot).await
+            };
+            let answers = join_all(leaders.iter().zip(&members).map(alone)).await;
+            return Ok(answers
+                .into_iter()
+                .collect::<Option<_>>()
+                .map(|cuts| (members, cuts))
+                .ok_or(0));
+        }
+        match hold_all(control, &leaders).await {
+            Ok(holds) => Ok(cut_all(control, &holds, members).await),
+            Err(nth) => Ok(Err(nth)),
+        }
+    };
+    let outcome = outcome.await;
+    if !matches!(outcome, Ok(Ok(_))) {
+        join_all(leaders.iter().map(|leader| leader.release(groups))).await;
+    }
+    outcome
+}
+
+/// Below feature level 7, where a leader cuts as soon as it hears of the group. The holds must then
+/// outlast two commits.
+async fn hold_then_begin(control: &Control, begin: Begin, volumes: &[Volume]) -> Result<Cuts> {
+    let groups = &*control.groups;
+    let leaders =
+        try_join_all(volumes.iter().map(|volume| Leader::prepare(groups, volume, None))).await?;
+    if control.env.is_planted(PlantedBug::CutBeforeAllHold) {
+        ask_for_cuts(control, begin.clone(), HOLD_MAX).await?;
+    }
+    let holds = match hold_all(control, &leaders).await {
+        Ok(holds) => holds,
+        Err(nth) => return Ok(Err(nth)),
+    };
+    match ask_for_cuts(control, begin, HOLD_MAX).await {
+        Ok(members) => Ok(cut_all(control, &holds, members).await),
+        Err(error) => {
+            join_all(holds.iter().map(|hold| hold.end(groups))).await;
+            Err(error)
+        }
+    }
+}
+
+/// Has all leaders hold. If one does not, ends the holds of the others and returns its number.
+async fn hold_all(control: &Control, leaders: &[Leader]) -> Result<Vec<Held>, usize> {
+    let holds = join_all(leaders.iter().map(|leader| leader.hold(&control.groups))).await;
+    let Some(missing) = holds.iter().position(Option::is_none) else {
+        return Ok(holds.into_iter().flatten().collect());
+    };
+    join_all(holds.iter().flatten().map(|hold| hold.end(&control.groups))).await;
+    Err(missing)
+}
+
+async fn cut_all(control: &Control, holds: &[Held], members: Vec<Member>) -> Cuts {
+    let cut = |(hold, member): (&Held, &Member)| hold.end_at_cut(&control.groups, member.snapshot);
+    let answers = join_all(holds.iter().zip(&members).map(cut)).await;
+    let answer = |nth: usize| answers.get(nth).copied().flatten().ok_or(nth);
+    Ok((members, (0..holds.len()).map(answer).collect::<Result<_, _>>()?))
+}
+
+/// The command, and the volumes in the order of its members. No host waits for a request that the
+/// cluster would refuse.
+async fn checked(
+    control: &Control,
+    id: Id,
+    Wanted { volumes, schedule, end, .. }: Wanted<'_>,
+) -> Result<(Begin, Vec<Volume>)> {
+    control.check_state_room()?;
+    if let Some(name) = schedule.and_then(|schedule| schedule.repository.as_ref()) {
+        // Or hosts would be held each minute, for a group that is then refused.
+        control.state().backups().repository(name)?;
+    }
+    let limit = end.since(control.env.now()) / 2;
+    let absent =
+        join_all(volumes.iter().map(|&volume| control.before_snapshot(volume, limit))).await;
+    let mut absent = Vec::from_iter(absent.into_iter().flatten());
+    absent.sort_unstable();
+    absent.dedup();
+
+    let is_for_backups = schedule.is_some_and(|schedule| schedule.repository.is_some());
+    let begin = Begin { id, volumes: volumes.to_vec(), at_ms: 0, absent, is_for_backups };
+    let state = control.state();
+    let members = snapshot_groups::draft(&state, &begin)?;
+    Ok((begin, members.iter().filter_map(|member| state.volume(member.volume).cloned()).collect()))
+}
+
+/// Returns the members; none if this node has not heard of them within `limit`.
+async fn ask_for_cuts(control: &Control, begin: Begin, limit: Duration) -> Result<Vec<Member>> {
+    let (id, at_ms) = (begin.id, control.env.wall_ms());
+    control.decide(SnapshotGroupCommand::Begin(Begin { at_ms, ..begin })).await?;
+    control.until(limit, |state| state.snapshot_groups().get(id).is_some()).await;
+    let state = control.state();
+    Ok(state.snapshot_groups().get(id).map_or_default(|group| group.members.clone()))
 }
 
 /// The volume that a request for the group `name` means. A deleted one counts only if that group
@@ -356,7 +504,7 @@ pub async fn delete(
     let Some(group) = control.state().snapshot_groups().find(name_or_id).cloned() else {
         return Ok(None);
     };
-    control.decide(SnapshotGroupCommand::Delete(Delete { id: group.id, force }).into()).await?;
+    control.decide(SnapshotGroupCommand::Delete(Delete { id: group.id, force })).await?;
     // Until then they count against their volumes' limits.
     let is_over = |state: &ClusterState| {
         let mut left = group.members.iter().filter_map(|member| state.snapshot(member.snapshot));
@@ -425,13 +573,13 @@ impl Controller for PendingGroups {
     }
 
     async fn reconcile(&self, id: Id, rounds: &mut u32) -> Requeue {
-        if self.0.state().snapshot_groups().pending().all(|group| group.id != id) {
+        if !self.0.state().snapshot_groups().is_pending(id) {
             return Requeue::Done;
         }
         *rounds = rounds.saturating_add(1);
         if *rounds > PENDING_ROUNDS && self.0.leads_cluster() {
             // The next round tries again.
-            let _ = self.0.decide(SnapshotGroupCommand::Abandon(id).into()).await;
+            let _ = self.0.decide(SnapshotGroupCommand::Abandon(id)).await;
         }
         Requeue::After(ROUND)
     }
@@ -440,7 +588,6 @@ impl Controller for PendingGroups {
 #[cfg(test)]
 mod tests {
     use ballast_block::Sequence;
-    use ballast_cluster::snapshot_groups::{Begin, Confirm, ConfirmedCut, SnapshotGroupCommand};
     use uuid::Uuid;
 
     use super::*;
