@@ -6,16 +6,17 @@
 
 use ballast_block::attributes::AttributeChanges;
 use ballast_block::{DiskClass, Feature, Level, VolumeId};
+use ballast_derive::Coded;
 
 use super::backups::{restores, standby};
 pub use super::creation::CreateVolume;
 pub use super::placement::PlacementError;
-use super::{Apply, Effect, Reply, replay, trash};
+use super::{Apply, Effect, Reply, replay, set, trash};
 use crate::error::Error;
 pub use crate::model::volumes::*;
 use crate::model::{
-    ClusterState, Duty, LeaseError, Leased, Motive, Node, Pool, PoolState, ReplicaError,
-    SnapshotError, clones_of, source_of,
+    ClusterState, Duty, Leased, Motive, Node, Pool, ReplicaError, SnapshotError, clones_of,
+    source_of,
 };
 use crate::stored::Stored;
 
@@ -107,16 +108,10 @@ impl ClusterState {
         check_phase(&volume.name, volume.phase)?;
         check_volume_size(&volume.name, size)?;
         if size < volume.size_bytes {
-            let (size_bytes, asked_bytes) = (volume.size_bytes, size);
-            return Err(VolumeError::ShrinkRefused {
-                name: volume.name.clone(),
-                size_bytes,
-                asked_bytes,
-            }
-            .into());
+            let (name, size_bytes, asked_bytes) = (volume.name.clone(), volume.size_bytes, size);
+            return Err(VolumeCommandError::ShrinkRefused { name, size_bytes, asked_bytes }.into());
         }
-        let changed = size != volume.size_bytes;
-        volume.size_bytes = size;
+        let changed = set(&mut volume.size_bytes, size);
         Ok(Effect::volume(volume, changed))
     }
 
@@ -128,11 +123,7 @@ impl ClusterState {
         let Some(volume) = self.volumes.get(&id).filter(|volume| volume.is_live()) else {
             return Ok(Effect::done(false));
         };
-        if let Some(lease) = volume.leases.first() {
-            let (name, host) = (volume.name.clone(), lease.host.clone());
-            let asked = Leased::Delete;
-            return Err(LeaseError::VolumeLeased { name, host, mode: lease.mode, asked }.into());
-        }
+        volume.check_no_lease(Leased::Delete)?;
         if volume.is_needed() && !self.level.has(Feature::Clones) {
             return Err(SnapshotError::VolumeHasSnapshots { volume: volume.name.clone() }.into());
         }
@@ -159,14 +150,12 @@ impl ClusterState {
         volume.rewrites.abandon();
         volume.snapshot_revision += 1;
         // Only a volume that a recovery has brought back can have leases here.
-        volume.lease_revision += u64::from(!volume.leases.is_empty());
-        let ended = std::mem::take(&mut volume.leases);
-        replay::note_ended(self, id, &ended);
+        replay::end_all_leases(self, id);
         self.remove_if_unneeded(id);
     }
 }
 
-pub(crate) fn modify(state: &mut ClusterState, command: ModifyVolume) -> Result<Effect, Error> {
+fn modify(state: &mut ClusterState, command: ModifyVolume) -> Result<Effect, Error> {
     let ModifyVolume { volume: id, seen_revision, to } = command;
     let before = state.usable(id)?;
     let mut after = before.clone();
@@ -179,7 +168,7 @@ pub(crate) fn modify(state: &mut ClusterState, command: ModifyVolume) -> Result<
         return Ok(Effect { reply: Reply::Volume(after), changed: false });
     }
     if seen_revision < before.modified_at {
-        return Err(VolumeError::VolumeMovedOn(after.name).into());
+        return Err(VolumeCommandError::VolumeMovedOn(after.name).into());
     }
     // Keeping the replicas that it has is never refused, whatever its source or its clones want.
     let is_new_count =
@@ -205,7 +194,7 @@ fn check_goal(state: &ClusterState, before: &Volume, after: &Volume) -> Result<(
     if let Some(source) = source_of(state, after)
         && (wanted > source.replicas_wanted() || disks != before.disks)
     {
-        return Err(VolumeError::CloneTiedToSource { volume, of: handle(source) }.into());
+        return Err(VolumeCommandError::CloneTiedToSource { volume, of: handle(source) }.into());
     }
     let is_wider =
         |clone: &&Volume| !clone.part.changes.widening && clone.replicas_wanted() > wanted;
@@ -214,11 +203,9 @@ fn check_goal(state: &ClusterState, before: &Volume, after: &Volume) -> Result<(
         return Err(ReplicaError::CloneHasMoreReplicas { volume, count: wanted, clone, has }.into());
     }
     let can_hold = |node: &&Node| {
-        let has_one = |pool: &Pool| {
-            state.members_of(after.part.group_id).any(|replica| replica.pool == pool.id)
-        };
+        let has_one = |pool: &Pool| state.has_member_in(&after.part, pool.id);
         let is_open = |pool: &Pool| node.duty == Duty::Serving && !pool.disk.is_leaving();
-        let mut pools = state.pools_on(node.id).filter(|pool| pool.state != PoolState::Lost);
+        let mut pools = state.pools_on(node.id).filter(|pool| !pool.is_lost());
         pools.any(|pool| pool.disk.is_of(disks) && (has_one(pool) || is_open(pool)))
     };
     match state.nodes().filter(can_hold).count() as u32 {
@@ -275,4 +262,26 @@ pub(crate) fn goal_left(state: &ClusterState, volume: &Volume) -> Goal {
         replicas: volume.goal.replicas.filter(|&count| !has(count)),
         moves_to_class: volume.goal.moves_to_class && disks.any(|disk| !disk.is_of(volume.disks)),
     }
+}
+
+/// The errors that only the commands of this file give.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
+#[code(FailedPrecondition)]
+pub enum VolumeCommandError {
+    #[code(InvalidArgument)]
+    #[error(
+        "volume {name:?} has {} and can't shrink to {}: create a smaller volume and copy",
+        exact(*size_bytes),
+        exact(*asked_bytes)
+    )]
+    ShrinkRefused { name: String, size_bytes: u64, asked_bytes: u64 },
+    #[code(Aborted)]
+    #[error("volume {0:?} was changed since the request was made: ask again")]
+    VolumeMovedOn(String),
+    #[code(InvalidArgument)]
+    #[error(
+        "volume {volume:?} lies beside its source {of:?}, so it can't have more replicas than that, \
+         or other disks: change the source, or run `ballastctl volume flatten {volume}` first"
+    )]
+    CloneTiedToSource { volume: String, of: String },
 }
