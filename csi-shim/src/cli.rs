@@ -1,5 +1,3 @@
-//! The command line.
-
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -112,12 +110,10 @@ pub enum HostRule {
 }
 
 impl Mode {
-    /// Whether Controller is served.
     pub fn controller(self) -> bool {
         matches!(self, Mode::Controller | Mode::All)
     }
 
-    /// Whether Node is served.
     pub fn node(self) -> bool {
         matches!(self, Mode::Node | Mode::All)
     }

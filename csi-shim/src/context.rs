@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use ballast_api::v1::LeaseMode;
-use ballast_attach::address::{Address, parse_addresses};
+use ballast_attach::address::{Address, join_addresses, parse_addresses};
 use ballast_attach::names::{export_name, is_label};
 
 use crate::error::CallError;
@@ -31,13 +31,12 @@ pub struct PublishContext {
 
 impl PublishContext {
     pub fn to_map(&self) -> BTreeMap<String, String> {
-        let addresses: Vec<String> = self.addresses.iter().map(Address::to_string).collect();
         let pairs = [
             (VOLUME, self.volume.clone()),
             (EPOCH, self.epoch.to_string()),
             (MODE, self.mode.name().to_owned()),
             (READ_ONLY, self.read_only.to_string()),
-            (ADDRESSES, addresses.join(",")),
+            (ADDRESSES, join_addresses(&self.addresses)),
         ];
         pairs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
     }
@@ -84,8 +83,14 @@ const MODES: [LeaseMode; 5] = [
 ];
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+
+    pub(crate) fn context(mode: LeaseMode, addresses: &str) -> PublishContext {
+        let (read_only, addresses) =
+            (mode == LeaseMode::Readers, parse_addresses(addresses).unwrap());
+        PublishContext { volume: "db-0".to_owned(), epoch: 7, mode, read_only, addresses }
+    }
 
     #[test]
     fn a_context_survives_the_orchestrator() {
@@ -93,26 +98,14 @@ mod tests {
             "single-node-writer single-node-multi-writer single-node-publisher readers writers";
         assert_eq!(MODES.map(LeaseMode::name).join(" "), stored);
         for mode in MODES {
-            let context = PublishContext {
-                volume: "db-0".to_owned(),
-                epoch: 7,
-                mode,
-                read_only: mode == LeaseMode::Readers,
-                addresses: parse_addresses("127.0.0.1:10809,[::1]:10810").unwrap(),
-            };
+            let context = context(mode, "127.0.0.1:10809,[::1]:10810");
             assert_eq!(PublishContext::parse(&context.to_map()).unwrap(), context);
         }
     }
 
     #[test]
     fn the_export_names_the_lease() {
-        let mut context = PublishContext {
-            volume: "db-0".to_owned(),
-            epoch: 7,
-            mode: LeaseMode::SingleNodeWriter,
-            read_only: false,
-            addresses: Vec::new(),
-        };
+        let mut context = context(LeaseMode::SingleNodeWriter, "");
         assert_eq!(context.export(), "db-0@lease=7");
         context.read_only = true;
         assert_eq!(context.export(), "db-0@ro,lease=7");
@@ -120,14 +113,7 @@ mod tests {
 
     #[test]
     fn a_damaged_context_is_refused() {
-        let good = PublishContext {
-            volume: "db-0".to_owned(),
-            epoch: 7,
-            mode: LeaseMode::Readers,
-            read_only: true,
-            addresses: Vec::new(),
-        }
-        .to_map();
+        let good = context(LeaseMode::Readers, "").to_map();
         for (key, value) in [
             (VOLUME, "../x"),
             (EPOCH, "x"),

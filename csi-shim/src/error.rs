@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use ballast_attach::cluster::ClusterError;
 use ballast_attach::error::AttachError;
 use ballast_attach::host::HostError;
+use ballast_attach::names::is_volume_id;
 use ballast_block::attributes::AttributeError;
 use ballast_kubernetes::KubernetesError;
 use thiserror::Error;
@@ -108,12 +109,7 @@ pub enum CallError {
         "volume {volume:?} can't be mounted: {fs_type} does not accept the mount option {options}: \
          correct mountOptions in the PersistentVolume and in its StorageClass"
     )]
-    OptionsUnknown {
-        volume: String,
-        fs_type: String,
-        /// The options, quoted.
-        options: String,
-    },
+    OptionsUnknown { volume: String, fs_type: String, options: String },
     #[error(
         "volume {volume:?} can't be mounted: its file system has errors that need manual repair \
          ({said}): run e2fsck on it"
@@ -132,7 +128,7 @@ pub enum CallError {
         seen: Box<CallError>,
     },
     #[error(transparent)]
-    Host(Box<HostError>),
+    Host(#[from] HostError),
     #[error("the claim's StorageClass can't be read: {0}")]
     ClassUnread(#[source] KubernetesError),
     /// A bug of ours.
@@ -142,11 +138,7 @@ pub enum CallError {
     SnapshotUnknown(String),
     /// The cluster may have recorded the snapshot, and then takes it as soon as it can.
     #[error("snapshot {name:?} may still be taken, so ask for it again: {seen}")]
-    SnapshotUndecided {
-        name: String,
-        /// Why there is no answer.
-        seen: Box<CallError>,
-    },
+    SnapshotUndecided { name: String, seen: Box<CallError> },
     #[error("another call for snapshot {0:?} is running: try again when it has ended")]
     SnapshotCallRunning(String),
     #[error("there is no group of snapshots {0:?}: see `ballastctl snapshot list`")]
@@ -257,7 +249,7 @@ impl CallError {
             | CallError::Restoring { .. }
             | CallError::SnapshotCallRunning(_) => Code::Aborted,
             CallError::CallBroken(_) | CallError::OptionsUnknown { .. } => Code::Internal,
-            CallError::Host(error) => match **error {
+            CallError::Host(error) => match error {
                 HostError::Slow { .. } => Code::Unavailable,
                 HostError::LeaseOver(_) => Code::FailedPrecondition,
                 HostError::VolumeDeleted(_) => Code::NotFound,
@@ -290,12 +282,6 @@ impl From<AttachError> for CallError {
     }
 }
 
-impl From<HostError> for CallError {
-    fn from(error: HostError) -> Self {
-        CallError::Host(Box::new(error))
-    }
-}
-
 impl From<CallError> for Status {
     fn from(error: CallError) -> Self {
         Status::new(error.code(), error.to_string())
@@ -313,6 +299,13 @@ pub fn required_host<'a>(field: &'static str, value: &'a str) -> Result<&'a str,
 /// When it is empty or longer than the specification allows.
 pub fn required<'a>(field: &'static str, value: &'a str) -> Result<&'a str, CallError> {
     bounded(field, value, FIELD_BYTES_MAX)
+}
+
+/// Checks that an id is a UUID, and so a safe file name. Any other id is an unknown volume.
+pub fn known_id(volume_id: &str) -> Result<&str, ClusterError> {
+    is_volume_id(volume_id)
+        .then_some(volume_id)
+        .ok_or_else(|| ClusterError::VolumeUnknown(volume_id.to_owned()))
 }
 
 fn bounded<'a>(field: &'static str, value: &'a str, max: usize) -> Result<&'a str, CallError> {

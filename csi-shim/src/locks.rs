@@ -4,7 +4,9 @@
 //! Between processes the cluster and the kernel decide.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
+
+use ballast_attach::host::locked;
 
 use crate::error::CallError;
 
@@ -22,21 +24,17 @@ pub struct Held {
 impl Locks {
     /// Takes the lock of a volume (its id, or the name it is to have).
     pub fn hold(&self, volume: &str) -> Result<Held, CallError> {
-        let new = self.volumes().insert(volume.to_owned());
+        let new = locked(&self.0).insert(volume.to_owned());
         match new {
             true => Ok(Held { locks: self.clone(), volume: volume.to_owned() }),
             false => Err(CallError::CallRunning(volume.to_owned())),
         }
     }
-
-    fn volumes(&self) -> std::sync::MutexGuard<'_, BTreeSet<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
-        self.locks.volumes().remove(&self.volume);
+        locked(&self.locks.0).remove(&self.volume);
     }
 }
 

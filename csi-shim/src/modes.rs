@@ -35,6 +35,16 @@ impl Access {
     pub fn is_block(&self) -> bool {
         matches!(self, Access::Block)
     }
+
+    /// The file system that is asked for, or else that `of_class`; `None` for a raw device.
+    pub fn fs_type_or<'a>(&'a self, of_class: &'a str) -> Option<&'a str> {
+        let Access::Mount { fs_type, .. } = self else { return None };
+        Some(if fs_type.is_empty() { of_class } else { fs_type })
+    }
+
+    pub fn flags(&self) -> &[String] {
+        if let Access::Mount { flags, .. } = self { flags } else { &[] }
+    }
 }
 
 /// Checks a capability.
@@ -154,11 +164,8 @@ mod tests {
             let mount_flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
             mounted(&MountVolume { mount_flags, ..Default::default() }).ok()
         };
-        let Some(Access::Mount { flags, .. }) = parsed(&["noatime,nodiratime", " discard", ""])
-        else {
-            panic!("they are good")
-        };
-        assert_eq!(flags, ["noatime", "nodiratime", "discard"]);
+        let access = parsed(&["noatime,nodiratime", " discard", ""]).unwrap();
+        assert_eq!(access.flags(), ["noatime", "nodiratime", "discard"]);
         assert_eq!(parsed(&["-o noatime"]), None);
     }
 

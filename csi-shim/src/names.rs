@@ -42,15 +42,15 @@ pub fn read_only_device(volume_id: &str, epoch: u64, target: &Path) -> String {
 /// The value of a topology segment for a host's name: the name itself, or what fits of it and a
 /// hash. Orchestrators make labels of these values, which are shorter than names of hosts may be.
 pub fn topology_value(host: &str) -> String {
-    let is_edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
+    let is_plain = |c: char| c.is_ascii_alphanumeric();
     if host.len() <= TOPOLOGY_VALUE_BYTES_MAX
-        && is_edge(host.chars().next())
-        && is_edge(host.chars().last())
+        && host.starts_with(is_plain)
+        && host.ends_with(is_plain)
     {
         return host.to_owned();
     }
     let readable: String = host.chars().take(TOPOLOGY_VALUE_BYTES_MAX - 1 - HASH_DIGITS).collect();
-    let readable = readable.trim_matches(|c: char| !c.is_ascii_alphanumeric());
+    let readable = readable.trim_matches(|c| !is_plain(c));
     let readable = if readable.is_empty() { "host" } else { readable };
     format!("{readable}-{:032x}", fnv(host.as_bytes()))
 }

@@ -13,7 +13,7 @@ use ballast_block::limits::VOLUME_BYTES_MIN;
 
 use crate::error::CallError;
 use crate::limits::XFS_BYTES_MIN;
-use crate::modes::{self, Access, Use};
+use crate::modes::{self, Use};
 
 pub const DEFAULT_REPLICAS: u32 = 3;
 
@@ -197,11 +197,7 @@ impl Parameters {
 
     /// The smallest volume that can hold the file system that these uses want.
     pub fn bytes_min(&self, uses: &[Use]) -> u64 {
-        let is_xfs = |one: &Use| match &one.access {
-            Access::Mount { fs_type, .. } if fs_type.is_empty() => self.fs_type == "xfs",
-            Access::Mount { fs_type, .. } => fs_type == "xfs",
-            Access::Block => false,
-        };
+        let is_xfs = |one: &Use| one.access.fs_type_or(&self.fs_type) == Some("xfs");
         let wants_xfs = match uses {
             [] => self.fs_type == "xfs",
             uses => uses.iter().any(is_xfs),

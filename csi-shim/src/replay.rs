@@ -10,7 +10,6 @@
 //! finds the copy of a host that is dead.
 
 use ballast_api::{rpc, v1 as api};
-use ballast_attach::cluster::leases::{end_leases, take_lease};
 use ballast_attach::cluster::{Asking, ClusterError};
 use ballast_attach::host::HostError;
 use serde::{Deserialize, Serialize};
@@ -52,7 +51,7 @@ pub async fn make(asking: &Asking, volume_id: &str, epoch: u64) -> Result<Replay
     let volume = copy.id.clone();
     let acquire =
         api::AcquireLeaseRequest { volume, host, mode, for_own_device: true, ..Default::default() };
-    let taken = take_lease(asking, acquire).await;
+    let taken = asking.take_lease(acquire).await;
     // The controller may have ended the lease, and looked for the copy before it was there.
     if remove_if_over(asking, volume_id, epoch, &copy.id).await? {
         return Err(over().into());
@@ -103,7 +102,7 @@ async fn find(
 }
 
 async fn remove(asking: &Asking, copy_id: &str) -> Result<(), ClusterError> {
-    end_leases(asking, copy_id, "").await?;
+    asking.end_leases(copy_id, "").await?;
     let request = api::DeleteVolumeRequest { volume: copy_id.to_owned() };
     asking.call::<rpc::DeleteVolume>(request).await.map(drop)
 }

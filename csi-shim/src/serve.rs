@@ -158,12 +158,12 @@ fn node_service(
     let own = own.filter(|_| !cli.plain_volumes);
     let reach = Reach { socket: cli.nbd_socket.clone(), own: own.clone() };
     let nbd = match cli.nbd.attacher(cli.nbd_connections, reach, &folder, &program, is_deleted) {
-        Err(_) if cli.nvme == Nvme::Auto && NoNbd::suits_this_host() => Box::new(NoNbd),
+        Err(_) if cli.nvme == Nvme::Auto && NoNbd::suits_this_host() => Arc::new(NoNbd),
         nbd => nbd?,
     };
     tracing::info!(attacher = nbd.name(), "volumes become block devices");
     let nvme = NvmeAttacher::new(&node_id, cli.nvme_address.iter().cloned().collect(), own);
-    let attachers = Attachers::new(nbd, nvme, cli.nvme == Nvme::Auto && cli.nbd != Nbd::Fuse);
+    let may_use_nvme = cli.nvme == Nvme::Auto && cli.nbd != Nbd::Fuse;
     let host = Host {
         node_id,
         segments: cli.segments(),
@@ -171,7 +171,7 @@ fn node_service(
         addresses: cli.nbd_address.clone(),
         kubernetes: kubernetes(cli)?,
     };
-    Ok(NodeService::new(host, cluster, attachers, &folder)?)
+    Ok(NodeService::new(host, cluster, Attachers { nbd, nvme, may_use_nvme }, &folder)?)
 }
 
 fn certificates(cli: &Cli, folder: &Path) -> Result<Arc<Certificates>, ServeError> {

@@ -41,8 +41,8 @@ fn side(has_tls: bool, encrypts: bool) -> (Cluster, Client) {
     let address = address.expect("it has a port");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime can be made");
-    let opened =
-        runtime.block_on(ballast_attach::nbd::connect(own.as_deref(), &address, "demo", None));
+    let nbd = ballast_attach::nbd::Client { own, export: "demo".to_owned(), volume_id: None };
+    let opened = runtime.block_on(nbd.connect(&address));
     let stream = opened.expect("it opens").stream.move_to(|socket| {
         let socket = TcpStream::from(socket.as_fd().try_clone_to_owned()?);
         socket.set_nonblocking(false).map(|()| Socket(socket))

@@ -66,6 +66,11 @@ pub fn parse_addresses(text: &str) -> Result<Vec<Address>, String> {
     words.map(|word| Address::parse(word).map_err(|()| word.to_owned())).collect()
 }
 
+/// The list that [`parse_addresses`] reads.
+pub fn join_addresses(addresses: &[Address]) -> String {
+    Vec::from_iter(addresses.iter().map(Address::as_str)).join(",")
+}
+
 pub fn parse_address(text: &str) -> Result<Address, String> {
     Address::parse(text).map_err(|()| "use HOST:PORT".to_owned())
 }

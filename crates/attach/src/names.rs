@@ -25,6 +25,17 @@ pub fn export_name(volume: &str, read_only: bool, epoch: u64) -> String {
     format!("{volume}@{access}lease={epoch}")
 }
 
+/// Whether an [`export_name`] is for reading only.
+pub(crate) fn is_read_only(export: &str) -> bool {
+    export.contains("@ro")
+}
+
+/// The name of an export with further options.
+pub(crate) fn with_options(export: &str, options: &str) -> String {
+    let joint = if export.contains('@') { ',' } else { '@' };
+    format!("{export}{joint}{options}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

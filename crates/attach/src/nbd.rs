@@ -5,6 +5,7 @@
 
 use std::io::ErrorKind;
 use std::os::fd::AsFd;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_secure::{Certificates, Profile, Secured};
@@ -14,6 +15,7 @@ use tokio::net::{TcpStream, UnixStream};
 
 use crate::address::Address;
 use crate::limits::{ANSWER_TIME, OPTION_REPLY_BYTES_MAX};
+use crate::names::with_options;
 
 const GREETING: u64 = 0x4e42_444d_4147_4943;
 const OPTION_MAGIC: u64 = 0x4948_4156_454f_5054;
@@ -94,45 +96,97 @@ pub struct Export<S = Stream> {
     pub sent: u64,
 }
 
-/// Opens an export at one server. With a `volume_id`, the server must report that id. With its
-/// `own` certificate, a host uses TCP only with TLS. Flush after writing.
-pub async fn connect(
-    own: Option<&Certificates>,
-    address: &Address,
-    export: &str,
-    volume_id: Option<&str>,
-) -> Result<Export, ConnectError> {
-    in_time(address, HANDSHAKE_TIME, handshake(own, address, export, volume_id)).await
+/// What a client asks of any server.
+#[derive(Clone)]
+pub struct Client {
+    /// With its own certificate, a host uses TCP only with TLS.
+    pub own: Option<Arc<Certificates>>,
+    pub export: String,
+    /// The id that the server must report.
+    pub volume_id: Option<String>,
 }
 
-/// Like [`connect`], for a client that resends unanswered requests after losing a session. The
-/// server then withholds transient errors, such as a full pool, which a file system would mistake
-/// for a broken disk.
-pub async fn connect_holding(
-    own: Option<&Certificates>,
-    address: &Address,
-    export: &str,
-    volume_id: Option<&str>,
-) -> Result<Export, ConnectError> {
-    let joint = if export.contains('@') { ',' } else { '@' };
-    connect(own, address, &format!("{export}{joint}hold"), volume_id).await
-}
+impl Client {
+    pub fn with_export(&self, export: String) -> Client {
+        Client { export, ..self.clone() }
+    }
 
-/// Asks a server whether an export is the volume of this id, and opens nothing.
-pub async fn identify(
-    own: Option<&Certificates>,
-    address: &Address,
-    export: &str,
-    volume_id: &str,
-) -> Result<(), ConnectError> {
-    let asked = async {
-        let (mut stream, _) = begin(own, address).await?;
-        ask(&mut stream, &question(OPTION_INFO, export), address, export, Some(volume_id)).await?;
-        // The server has answered, so a failed abort does not matter.
-        let _ = stream.write_all(&option(OPTION_ABORT, &[])).await;
-        Ok(())
-    };
-    in_time(address, ANSWER_TIME, asked).await
+    /// Opens the export at one server. Flush after writing.
+    pub async fn connect(&self, address: &Address) -> Result<Export, ConnectError> {
+        in_time(address, HANDSHAKE_TIME, self.handshake(address)).await
+    }
+
+    /// Like [`Client::connect`], for a client that resends unanswered requests after losing a
+    /// session. The server then withholds transient errors, such as a full pool, which a file
+    /// system would mistake for a broken disk.
+    pub async fn connect_holding(&self, address: &Address) -> Result<Export, ConnectError> {
+        self.with_export(with_options(&self.export, "hold")).connect(address).await
+    }
+
+    /// Asks a server whether the export is the volume of the id, and opens nothing.
+    pub async fn identify(&self, address: &Address) -> Result<(), ConnectError> {
+        let asked = async {
+            let (mut stream, _) = begin(self.own.as_deref(), address).await?;
+            self.ask(&mut stream, &question(OPTION_INFO, &self.export), address).await?;
+            // The server has answered, so a failed abort does not matter.
+            let _ = stream.write_all(&option(OPTION_ABORT, &[])).await;
+            Ok(())
+        };
+        in_time(address, ANSWER_TIME, asked).await
+    }
+
+    async fn handshake(&self, address: &Address) -> Result<Export, ConnectError> {
+        let (mut stream, greeted) = begin(self.own.as_deref(), address).await?;
+        let info = self.volume_id.as_ref().map(|_| question(OPTION_INFO, &self.export));
+        let go = question(OPTION_GO, &self.export);
+        // Check the id with INFO first: on the wrong volume, GO would fence its rightful user.
+        if let Some(info) = &info {
+            self.ask(&mut stream, info, address).await?;
+        }
+        let (size, flags) = self.ask(&mut stream, &go, address).await?;
+        let asked = match stream.peer() {
+            Some(_) => stream.tls_bytes_sent(),
+            None => (info.unwrap_or_default().len() + go.len()) as u64,
+        };
+        Ok(Export { stream, address: address.clone(), size, flags, sent: greeted as u64 + asked })
+    }
+
+    /// Sends `INFO` or `GO`, and returns the export's size and flags.
+    async fn ask(
+        &self,
+        stream: &mut Stream,
+        question: &[u8],
+        address: &Address,
+    ) -> Result<(u64, u16), ConnectError> {
+        let failed = |error| ConnectError::Io(address.clone(), error);
+        let wrong = |what| ConnectError::Protocol(address.clone(), what);
+        stream.write_all(question).await.map_err(failed)?;
+        stream.flush().await.map_err(failed)?;
+        let (mut found, mut is_identified) = (None, self.volume_id.is_none());
+        loop {
+            let (kind, data) = next_reply(stream, address).await?;
+            match (kind, found) {
+                (REPLY_INFO, _) => match (parse_volume_id(&data), &self.volume_id) {
+                    (Some(found), Some(wanted)) if found != wanted => {
+                        let (found, wanted) = (found.to_owned(), wanted.to_owned());
+                        let address = address.clone();
+                        return Err(ConnectError::OtherVolume { address, found, wanted });
+                    }
+                    (Some(_), _) => is_identified = true,
+                    (None, _) => found = parse_export(&data).or(found),
+                },
+                (REPLY_ACK, _) if !is_identified => return Err(wrong("it reports no volume id")),
+                (REPLY_ACK, Some(found)) => return Ok(found),
+                (kind, _) if kind & REPLY_ERROR != 0 => {
+                    let message = String::from_utf8_lossy(&data).into_owned();
+                    let meaning = meaning(kind, &message);
+                    let (address, export) = (address.clone(), self.export.clone());
+                    return Err(ConnectError::Refused { address, export, message, meaning });
+                }
+                _ => return Err(wrong("it answers with something else")),
+            }
+        }
+    }
 }
 
 /// Whether a server is alive: it greets in time, or hangs up because it has too many clients.
@@ -157,6 +211,10 @@ async fn in_time<T>(
 }
 
 impl ConnectError {
+    pub fn is_lease_over(&self) -> bool {
+        matches!(self, ConnectError::Refused { meaning: Meaning::LeaseOver, .. })
+    }
+
     /// Whether the server closed the connection, as a live one does when it has too many clients.
     pub fn is_closed_door(&self) -> bool {
         matches!(self, ConnectError::Io(_, error) if error.kind() == ErrorKind::UnexpectedEof)
@@ -244,68 +302,6 @@ fn question(kind: u32, export: &str) -> Vec<u8> {
     option(kind, &data)
 }
 
-async fn handshake(
-    own: Option<&Certificates>,
-    address: &Address,
-    export: &str,
-    volume_id: Option<&str>,
-) -> Result<Export, ConnectError> {
-    let (mut stream, greeted) = begin(own, address).await?;
-    let (info, go) =
-        (volume_id.map(|_| question(OPTION_INFO, export)), question(OPTION_GO, export));
-    // Check the id with INFO first: on the wrong volume, GO would fence its rightful user.
-    if let Some(info) = &info {
-        ask(&mut stream, info, address, export, volume_id).await?;
-    }
-    let (size, flags) = ask(&mut stream, &go, address, export, volume_id).await?;
-    let asked = match stream.peer() {
-        Some(_) => stream.tls_bytes_sent(),
-        None => (info.unwrap_or_default().len() + go.len()) as u64,
-    };
-    Ok(Export { stream, address: address.clone(), size, flags, sent: greeted as u64 + asked })
-}
-
-/// Sends `INFO` or `GO`, and returns the export's size and flags.
-async fn ask(
-    stream: &mut Stream,
-    question: &[u8],
-    address: &Address,
-    export: &str,
-    volume_id: Option<&str>,
-) -> Result<(u64, u16), ConnectError> {
-    let failed = |error| ConnectError::Io(address.clone(), error);
-    let wrong = |what| ConnectError::Protocol(address.clone(), what);
-    stream.write_all(question).await.map_err(failed)?;
-    stream.flush().await.map_err(failed)?;
-    let (mut found, mut is_identified) = (None, volume_id.is_none());
-    loop {
-        let (kind, data) = next_reply(stream, address).await?;
-        match (kind, found) {
-            (REPLY_INFO, _) => match (parse_volume_id(&data), volume_id) {
-                (Some(found), Some(wanted)) if found != wanted => {
-                    let (found, wanted) = (found.to_owned(), wanted.to_owned());
-                    return Err(ConnectError::OtherVolume {
-                        address: address.clone(),
-                        found,
-                        wanted,
-                    });
-                }
-                (Some(_), _) => is_identified = true,
-                (None, _) => found = parse_export(&data).or(found),
-            },
-            (REPLY_ACK, _) if !is_identified => return Err(wrong("it reports no volume id")),
-            (REPLY_ACK, Some(found)) => return Ok(found),
-            (kind, _) if kind & REPLY_ERROR != 0 => {
-                let message = String::from_utf8_lossy(&data).into_owned();
-                let meaning = meaning(kind, &message);
-                let (address, export) = (address.clone(), export.to_owned());
-                return Err(ConnectError::Refused { address, export, message, meaning });
-            }
-            _ => return Err(wrong("it answers with something else")),
-        }
-    }
-}
-
 fn meaning(kind: u32, message: &str) -> Meaning {
     match kind {
         ERROR_UNKNOWN => Meaning::NoVolume,
@@ -365,8 +361,9 @@ pub fn parse_reply(header: &[u8; REPLY_BYTES]) -> Option<(u32, u64)> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::assert_matches;
+    use std::io::{Read, Write};
 
     use super::*;
 
@@ -392,16 +389,20 @@ mod tests {
         assert_eq!(parse_export(&info[..11]), None);
     }
 
-    /// Serves one client, and returns its options and how many bytes it sent.
-    async fn serve(listener: tokio::net::TcpListener, id: Option<&str>) -> (Vec<u32>, u64) {
-        let mut stream = listener.accept().await.unwrap().0;
-        stream.write_all(b"NBDMAGICIHAVEOPT\0\x03").await.unwrap();
-        stream.read_u32().await.unwrap();
-        let (mut options, mut bytes) = (Vec::new(), 4);
-        while stream.read_u64().await.is_ok() {
-            let option = stream.read_u32().await.unwrap();
-            let mut data = vec![0; stream.read_u32().await.unwrap() as usize];
-            stream.read_exact(&mut data).await.unwrap();
+    pub(crate) fn client(export: &str, volume_id: &str) -> Client {
+        Client { own: None, export: export.to_owned(), volume_id: Some(volume_id.to_owned()) }
+    }
+
+    /// Serves an export of size 0 to one client, and returns its options and how many bytes it
+    /// sent.
+    pub(crate) fn serve(mut stream: impl Read + Write, id: Option<&str>) -> (Vec<u32>, u64) {
+        stream.write_all(b"NBDMAGICIHAVEOPT\0\x03").unwrap();
+        stream.read_exact(&mut [0; 4]).unwrap();
+        let (mut options, mut bytes, mut head) = (Vec::new(), 4, [[0; 4]; 4]);
+        while stream.read_exact(head.as_flattened_mut()).is_ok() {
+            let [_, _, option, length] = head.map(u32::from_be_bytes);
+            let mut data = vec![0; length as usize];
+            stream.read_exact(&mut data).unwrap();
             assert!(data.ends_with(&[0, 1, 0, 2]), "the description is asked for");
             options.push(option);
             bytes += 16 + data.len() as u64;
@@ -412,7 +413,7 @@ mod tests {
             let told = id.map(|id| reply(REPLY_INFO, format!("\0\x02{id}").as_bytes()));
             let all =
                 [reply(REPLY_INFO, &[0; 12]), told.unwrap_or_default(), reply(REPLY_ACK, &[])];
-            stream.write_all(&all.concat()).await.unwrap();
+            stream.write_all(&all.concat()).unwrap();
         }
         (options, bytes)
     }
@@ -422,13 +423,12 @@ mod tests {
         let own = "11111111-1111-4111-8111-111111111111";
         let other = "22222222-2222-4222-8222-222222222222";
         for told in [None, Some(""), Some(own), Some(other)] {
-            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             let address = Address::parse(&listener.local_addr().unwrap().to_string()).unwrap();
-            let server = tokio::spawn(serve(listener, told));
-            let sent = connect_holding(None, &address, "db@lease=1", Some(own))
-                .await
-                .map(|export| export.sent);
-            let (options, bytes) = server.await.unwrap();
+            let server = std::thread::spawn(move || serve(listener.accept().unwrap().0, told));
+            let client = client("db@lease=1", own);
+            let sent = client.connect_holding(&address).await.map(|export| export.sent);
+            let (options, bytes) = server.join().unwrap();
             if told == Some(own) {
                 assert_eq!((options, bytes), (vec![OPTION_INFO, OPTION_GO], sent.unwrap()));
                 continue;

@@ -12,7 +12,7 @@ use crate::address::Address;
 use crate::attacher::fuse::FuseAttacher;
 use crate::attacher::kernel::{self, KernelAttacher};
 use crate::attacher::nvme::{self, NvmeAttacher};
-use crate::attacher::{Attacher, DRIVER, Plan, Protocol, Reach};
+use crate::attacher::{Attacher, Attachment, DRIVER, Protocol, Reach};
 use crate::cluster::{Asking, Cluster, IsDeleted};
 use crate::error::AttachError;
 use crate::host::HostError;
@@ -45,16 +45,16 @@ impl Nbd {
         folder: &Path,
         program: &Path,
         is_deleted: IsDeleted,
-    ) -> Result<Box<dyn Attacher>, HostError> {
+    ) -> Result<Arc<dyn Attacher>, HostError> {
         let kernel = |reach| KernelAttacher::new(DRIVER, folder, connections, reach, is_deleted);
         match self {
-            Nbd::Kernel => Ok(Box::new(kernel(reach)?)),
-            Nbd::Auto if kernel::is_there() => Ok(Box::new(kernel(reach)?)),
+            Nbd::Kernel => Ok(kernel(reach)?),
+            Nbd::Auto if kernel::is_there() => Ok(kernel(reach)?),
             Nbd::Auto | Nbd::Fuse => {
                 tracing::warn!(
                     "volumes are attached by processes of this host (fuse): for development only"
                 );
-                Ok(Box::new(FuseAttacher::new(folder, program, reach)))
+                Ok(Arc::new(FuseAttacher::new(folder, program, reach)))
             }
         }
     }
@@ -62,18 +62,13 @@ impl Nbd {
 
 /// A host's attachers, one for each protocol.
 pub struct Attachers {
-    nbd: Box<dyn Attacher>,
-    nvme: NvmeAttacher,
+    pub nbd: Arc<dyn Attacher>,
+    pub nvme: NvmeAttacher,
     /// Whether new devices use NVMe where that is possible. Those that use it already always do.
-    may_use_nvme: bool,
+    pub may_use_nvme: bool,
 }
 
 impl Attachers {
-    /// Unless `may_use_nvme` is set, `nvme` serves only the devices that exist already.
-    pub fn new(nbd: Box<dyn Attacher>, nvme: NvmeAttacher, may_use_nvme: bool) -> Attachers {
-        Attachers { nbd, nvme, may_use_nvme }
-    }
-
     pub fn of(&self, protocol: Protocol) -> &dyn Attacher {
         match protocol {
             Protocol::Nbd => &*self.nbd,
@@ -81,22 +76,22 @@ impl Attachers {
         }
     }
 
-    /// Turns the plan that a lease `offered`, which is by NBD, into one by NVMe if the volume has
-    /// paths already, or has no device and can have paths to a majority of its replicas. `recorded`
-    /// reads the volume's last plan. Blocks: call it on a blocking thread of the runtime.
+    /// Turns the attachment that a lease `offered`, which is by NBD, into one by NVMe if the volume
+    /// has paths already, or has no device and can have paths to a majority of its replicas.
+    /// `recorded` reads the volume's last one. Blocks: call it on a blocking thread of the runtime.
     pub fn choose(
         &self,
         asking: &Asking,
-        offered: &Plan,
-        recorded: impl FnOnce() -> Result<Option<Plan>, HostError>,
-    ) -> Result<Plan, AttachError> {
-        let by_nvme = |addresses| nvme::plan(offered, addresses);
-        if self.nvme.has_paths_of(&by_nvme(Vec::new()).attachment) {
+        offered: &Attachment,
+        recorded: impl FnOnce() -> Result<Option<Attachment>, HostError>,
+    ) -> Result<Attachment, AttachError> {
+        let by_nvme = |addresses| nvme::by_nvme(offered, addresses);
+        if self.nvme.has_paths_of(&by_nvme(Vec::new())) {
             // It may be in use, and must be found attached even while the cluster is silent.
-            let before = recorded()?.filter(|plan| plan.protocol == Protocol::Nvme);
-            return Ok(by_nvme(before.map_or_default(|plan| plan.attachment.addresses)));
+            let before = recorded()?.filter(|last| last.protocol == Protocol::Nvme);
+            return Ok(by_nvme(before.map_or_default(|last| last.addresses)));
         }
-        if !self.may_use_nvme || !self.nbd.devices(&offered.attachment)?.is_empty() {
+        if !self.may_use_nvme || !self.nbd.devices(offered)?.is_empty() {
             return Ok(offered.clone());
         }
         let why = match self.nvme.obstacle() {
@@ -114,29 +109,29 @@ impl Attachers {
                 }
             }
         };
-        tracing::info!(volume = offered.attachment.volume_id, why, "attached by NBD");
+        tracing::info!(volume = offered.volume_id, why, "attached by NBD");
         Ok(offered.clone())
     }
 
-    /// The plan to try after the chosen one failed with `why`, if another protocol can succeed. The
-    /// caller first detaches the failed plan's device and records the new plan.
-    pub fn fall_back(&self, offered: Plan, why: &HostError) -> Option<Plan> {
+    /// The attachment to try after the chosen one failed with `why`, if another protocol can
+    /// succeed. The caller first detaches the failed one and records the new one.
+    pub fn fall_back(&self, offered: Attachment, why: &HostError) -> Option<Attachment> {
         if !matches!(why, HostError::SectorsTooSmall) {
             return None;
         }
-        tracing::info!(volume = offered.attachment.volume_id, %why, "attached by NBD");
+        tracing::info!(volume = offered.volume_id, %why, "attached by NBD");
         Some(offered)
     }
 
-    /// Starts a thread that keeps up the paths and the servers of the recorded `plans`, until the
-    /// attachers are dropped. `given` are the administrator's own NBD addresses. Call it inside the
-    /// runtime.
+    /// Starts a thread that keeps up the paths and the servers of the `recorded` attachments, until
+    /// the attachers are dropped. `given` are the administrator's own NBD addresses. Call it inside
+    /// the runtime.
     pub fn start_upkeep(
         self: &Arc<Self>,
         cluster: Cluster,
         list: ServerList,
         given: Vec<Address>,
-        plans: impl Fn() -> Vec<Plan> + Send + 'static,
+        recorded: impl Fn() -> Vec<Attachment> + Send + 'static,
     ) {
         let (attachers, runtime) = (Arc::downgrade(self), Handle::current());
         std::thread::spawn(move || {
@@ -144,13 +139,11 @@ impl Attachers {
             loop {
                 std::thread::sleep(UPKEEP_TIME);
                 let Some(attachers) = attachers.upgrade() else { return };
-                for protocol in [Protocol::Nbd, Protocol::Nvme] {
-                    attachers.of(protocol).keep_paths(&cluster, &runtime, &plans);
-                }
-                let by_nbd = plans().into_iter().filter(|plan| plan.protocol == Protocol::Nbd);
+                attachers.nvme.keep_paths(&cluster, &runtime, &recorded);
+                let by_nbd =
+                    recorded().into_iter().filter(|device| device.protocol == Protocol::Nbd);
                 let devices =
-                    by_nbd.map(|plan| (plan.attachment.volume_id, plan.attachment.addresses));
-                let devices = Vec::from_iter(devices);
+                    Vec::from_iter(by_nbd.map(|device| (device.volume_id, device.addresses)));
                 rounds_with_nbd += 1;
                 if devices.is_empty() {
                     list.forget();

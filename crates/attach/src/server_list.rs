@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crate::address::{Address, parse_addresses};
+use crate::address::{Address, join_addresses, parse_addresses};
 use crate::cluster::Asking;
 use crate::error::AttachError;
 use crate::host::files;
@@ -51,7 +51,7 @@ impl ServerList {
         for (volume_id, _) in devices.iter().filter(|_| !is_known) {
             // The nodes of another cluster would have a device take its volume for deleted.
             if asking.find(volume_id).await?.is_some() {
-                let text = Vec::from_iter(now.iter().map(Address::as_str)).join(",");
+                let text = join_addresses(&now);
                 files::write_atomically(&self.0, text.as_bytes())?;
                 tracing::info!(servers = text, "NBD devices have a new list of servers");
                 break;

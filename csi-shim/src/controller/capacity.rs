@@ -8,11 +8,12 @@
 //! differs. So the figures are rounded, and a slow answer of the cluster serves several calls.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use ballast_api::{rpc, v1 as api};
 use ballast_attach::cluster::Asking;
+use ballast_attach::host::locked;
 use ballast_block::BLOCK_SIZE;
 use ballast_block::limits::{VOLUME_BYTES_MAX, VOLUME_BYTES_MIN};
 
@@ -43,15 +44,14 @@ impl Surveys {
     /// Reuses a survey for as long as it took. That is milliseconds, unless the daemon had to wait
     /// for a silent node.
     async fn recent(&self, asking: &Asking) -> Result<Arc<Survey>, CallError> {
-        let last = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let start = Instant::now();
-        if let Some(survey) = last().clone().filter(|survey| start < survey.usable_until) {
+        if let Some(survey) = locked(&self.0).clone().filter(|survey| start < survey.usable_until) {
             return Ok(survey);
         }
         let pools = asking.call::<rpc::ListPools>(Default::default()).await?.pools;
         let nodes = asking.nodes().await?;
         let usable_until = Instant::now() + start.elapsed().min(CAPACITY_REUSE_TIME);
-        Ok(Arc::clone(last().insert(Arc::new(Survey { pools, nodes, usable_until }))))
+        Ok(Arc::clone(locked(&self.0).insert(Arc::new(Survey { pools, nodes, usable_until }))))
     }
 }
 

@@ -6,11 +6,8 @@
 mod backups;
 mod capacity;
 mod create;
-mod groups;
-mod list;
 mod publish;
 mod snapshots;
-mod topology;
 mod volumes;
 
 use std::collections::BTreeSet;
@@ -142,15 +139,15 @@ service! {
         get_capacity(GetCapacityRequest) -> GetCapacityResponse
             = read(async |this, asking, request| this.capacity(&asking, &request).await);
         list_volumes(ListVolumesRequest) -> ListVolumesResponse
-            = read(async |_, asking, request| list::volumes(&asking, &request).await);
+            = read(async |_, asking, request| volumes::list(&asking, &request).await);
         controller_get_volume(ControllerGetVolumeRequest.volume_id) -> ControllerGetVolumeResponse
-            = read(async |_, asking, request| list::volume(&asking, &request.volume_id).await);
+            = read(async |_, asking, request| volumes::get(&asking, &request.volume_id).await);
         controller_get_volume_health(ControllerGetVolumeHealthRequest.volume_id)
             -> ControllerGetVolumeHealthResponse
-            = read(async |_, asking, request| list::health(&asking, &request.volume_id).await);
+            = read(async |_, asking, request| volumes::health(&asking, &request.volume_id).await);
         controller_list_volume_health(ControllerListVolumeHealthRequest)
             -> ControllerListVolumeHealthResponse
-            = read(async |_, asking, request| list::unhealthy(&asking, &request).await);
+            = read(async |_, asking, request| volumes::unhealthy(&asking, &request).await);
         list_snapshots(ListSnapshotsRequest.snapshot_id) -> ListSnapshotsResponse
             = read(async |_, asking, request| snapshots::list(&asking, &request).await);
         get_snapshot(GetSnapshotRequest.snapshot_id) -> GetSnapshotResponse

@@ -4,7 +4,6 @@
 //! write. The publish context carries what the node needs to attach.
 
 use ballast_api::v1 as api;
-use ballast_attach::cluster::leases::{end_leases, take_lease};
 use ballast_attach::cluster::{Asking, ClusterError};
 use ballast_attach::servers;
 use ballast_attach::steps::{self, Step};
@@ -36,12 +35,10 @@ impl ControllerService {
             host: host.to_owned(),
             mode: wanted.lease as i32,
             read_only: wanted.read_only || request.readonly,
-            force: false,
-            reason: String::new(),
-            seen_lease_revision: None,
             for_own_device: self.own_host.as_deref() == Some(host),
+            ..Default::default()
         };
-        let (answer, replicas) = take_lease(asking, acquire).await?;
+        let (answer, replicas) = asking.take_lease(acquire).await?;
         steps::reached(Step::LeaseTaken);
         let lease = answer.lease.ok_or(ClusterError::AnswerIncomplete("lease"))?;
         let volume = answer.volume.ok_or(ClusterError::AnswerIncomplete("volume"))?;
@@ -80,7 +77,7 @@ impl ControllerService {
     ) -> Result<ControllerUnpublishVolumeResponse, CallError> {
         let id = required("volume_id", &request.volume_id)?;
         let _held = self.locks.hold(id)?;
-        let mut hosts = end_leases(asking, id, &request.node_id).await?;
+        let mut hosts = asking.end_leases(id, &request.node_id).await?;
         steps::reached(Step::LeaseReleased);
         if hosts.is_empty() && !request.node_id.is_empty() {
             // The volume is deleted, which its copies outlive.

@@ -14,7 +14,6 @@ use ballast_attach::host::{HostError, disks, tools};
 use ballast_attach::steps::{self, Step};
 use tokio::runtime::Handle;
 
-use super::journal;
 use super::record::Record;
 use crate::error::CallError;
 use crate::modes::FILE_SYSTEMS;
@@ -24,6 +23,9 @@ const MAKE_TIME: Duration = Duration::from_mins(2);
 
 /// How long a check may take: it replays a journal, and walks everything only after errors.
 const CHECK_TIME: Duration = Duration::from_mins(15);
+
+/// Timeout for inspecting the journal, which includes listing its transactions.
+const JOURNAL_TIME: Duration = Duration::from_mins(1);
 
 /// Ensures that the device holds a file system that can be mounted, and returns its type: the
 /// record's, or any supported one that a clone has from its source.
@@ -58,7 +60,7 @@ pub fn ensure(asking: &Asking, record: &Record, device: &Path) -> Result<String,
         if found == "ext4" {
             check_ext4(record, device)?;
         }
-    } else if journal::must_be_replayed(&found, device)? {
+    } else if must_be_replayed(&found, device)? {
         let why = "it was copied while it was mounted, or its last host ended without an unmount, \
                    so confirmed writes may be in its journal only";
         return Err(CallError::WritesNeeded { volume: record.volume_id.clone(), why });
@@ -154,4 +156,65 @@ fn check_ext4(record: &Record, device: &Path) -> Result<(), CallError> {
 
 pub fn unusable(record: &Record, problem: &str) -> CallError {
     CallError::ContentUnusable { volume: record.volume_id.clone(), problem: problem.to_owned() }
+}
+
+/// Whether the journal of an unmounted file system holds unapplied changes.
+///
+/// If the last host stopped without unmounting, acknowledged writes may exist only in the journal.
+/// A read-only device can't replay the journal, so the mount would lack those writes.
+fn must_be_replayed(fs_type: &str, device: &Path) -> Result<bool, HostError> {
+    let unknown = |said: &str| {
+        HostError::Unexpected(format!(
+            "cannot tell whether the journal on {} is clean: {said}",
+            device.display()
+        ))
+    };
+    if fs_type == "xfs" {
+        let said =
+            tools::must("xfs_logprint", &["-t", &device.display().to_string()], JOURNAL_TIME)?;
+        return xfs_log_is_dirty(&said).ok_or_else(|| unknown("xfs_logprint does not say"));
+    }
+    let block = disks::read_block(device, 0, JOURNAL_TIME)?;
+    ext4_needs_recovery(&block).ok_or_else(|| unknown("it has no superblock of ext4"))
+}
+
+/// The superblock starts at byte 1024 (the kernel's Documentation/filesystems/ext4/super.rst).
+fn ext4_needs_recovery(block: &[u8; 4096]) -> Option<bool> {
+    const SUPERBLOCK: usize = 1024;
+    const MAGIC: usize = SUPERBLOCK + 0x38;
+    const FEATURE_INCOMPAT: usize = SUPERBLOCK + 0x60;
+    const RECOVER: u8 = 0x4;
+    let is_ext4 = block[MAGIC..MAGIC + 2] == [0x53, 0xef];
+    // Little-endian: the flag is in the first byte.
+    is_ext4.then_some(block[FEATURE_INCOMPAT] & RECOVER != 0)
+}
+
+fn xfs_log_is_dirty(said: &str) -> Option<bool> {
+    let line = said.lines().find(|line| line.contains("log tail:") && line.contains("state:"))?;
+    match line.split("state:").nth(1)?.trim() {
+        "<CLEAN>" => Some(false),
+        "<DIRTY>" => Some(true),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_journal_state_is_not_taken_for_clean() {
+        let mut block = [0; 4096];
+        assert_eq!(ext4_needs_recovery(&block), None);
+        (block[0x438], block[0x439]) = (0x53, 0xef);
+        assert_eq!(ext4_needs_recovery(&block), Some(false));
+        block[0x460] = 0x46;
+        assert_eq!(ext4_needs_recovery(&block), Some(true));
+        let said =
+            |state: &str| format!("x:\n    log tail: 8 head: 16 state: {state}\n\nLOG REC\n");
+        assert_eq!(xfs_log_is_dirty(&said("<CLEAN>")), Some(false));
+        assert_eq!(xfs_log_is_dirty(&said("<DIRTY>")), Some(true));
+        assert_eq!(xfs_log_is_dirty(&said("<ODD>")), None);
+        assert_eq!(xfs_log_is_dirty(""), None);
+    }
 }

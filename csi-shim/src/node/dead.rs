@@ -39,7 +39,7 @@ impl Worker {
                 volume = record.volume_id,
                 "the volume's device has vanished: attaching it again"
             );
-            let record = record.with_plan(attacher.readdress(asking, record.plan())?);
+            let record = record.with_attachment(attacher.readdress(asking, record.attachment())?);
             self.let_go(&record)?;
             return self.bring(asking, &record);
         }

@@ -8,17 +8,12 @@ mod content;
 mod copies;
 mod dead;
 mod expand;
-mod fill;
-mod health;
-mod journal;
 pub(crate) mod no_nbd;
 mod options;
 mod publish;
 mod record;
-mod space;
 mod stage;
-mod stats;
-mod unstage;
+mod status;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,9 +21,8 @@ use std::sync::Arc;
 
 use ballast_attach::address::Address;
 use ballast_attach::attacher::Attacher;
-use ballast_attach::cluster::{Asking, Cluster, ClusterError};
+use ballast_attach::cluster::{Asking, Cluster};
 use ballast_attach::host::{HostError, mounts};
-use ballast_attach::names::is_volume_id;
 use ballast_attach::protocols::Attachers;
 use ballast_attach::server_list::ServerList;
 use ballast_kubernetes::{Kubernetes, ZONE_KEY};
@@ -110,9 +104,9 @@ impl NodeService {
     ) -> Result<NodeService, HostError> {
         let records = Records::open(state)?;
         let (attachers, recorded) = (Arc::new(attachers), records.clone());
-        let plans = move || recorded.all().iter().map(Record::plan).collect();
+        let attachments = move || recorded.all().iter().map(Record::attachment).collect();
         let (list, given) = (ServerList::within(state), host.addresses.clone());
-        attachers.start_upkeep(cluster.clone(), list, given, plans);
+        attachers.start_upkeep(cluster.clone(), list, given, attachments);
         let worker = Arc::new(Worker { host, attachers, records, locks: Locks::default() });
         copies::start_upkeep(cluster.clone(), Arc::downgrade(&worker));
         Ok(NodeService { cluster, worker })
@@ -139,14 +133,6 @@ impl Worker {
 
     fn attacher(&self, record: &Record) -> &dyn Attacher {
         self.attachers.of(record.protocol)
-    }
-}
-
-/// Checks that an id is a UUID, and so a safe file name. Any other id is an unknown volume.
-fn known_id(volume_id: &str) -> Result<&str, CallError> {
-    match is_volume_id(volume_id) {
-        true => Ok(volume_id),
-        false => Err(ClusterError::VolumeUnknown(volume_id.to_owned()).into()),
     }
 }
 
@@ -184,9 +170,9 @@ service! {
         node_get_volume_stats(NodeGetVolumeStatsRequest.volume_id) -> NodeGetVolumeStatsResponse
             = on_thread(|worker, _, request| worker.stats(request));
         node_get_volume_health(NodeGetVolumeHealthRequest.volume_id) -> NodeGetVolumeHealthResponse
-            = on_thread(|worker, _, request| health::of_volume(worker, &request.volume_id));
+            = on_thread(|worker, _, request| worker.volume_health(&request.volume_id));
         node_get_storage_health(NodeGetStorageHealthRequest) -> NodeGetStorageHealthResponse
-            = on_thread(|worker, _, _| health::of_storage(worker));
+            = on_thread(|worker, _, _| worker.storage_health());
     }
 
     async fn node_get_capabilities(

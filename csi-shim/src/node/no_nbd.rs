@@ -1,7 +1,6 @@
 //! Stands in for NBD on a host whose kernel has only NVMe/TCP. Never has a device.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use ballast_attach::attacher::{Attacher, Attachment, Condition, State};
 use ballast_attach::host::HostError;
@@ -46,10 +45,6 @@ impl Attacher for NoNbd {
 
     fn grow(&self, _: &Attachment, _: u64) -> Result<u64, HostError> {
         Err(missing())
-    }
-
-    fn answers(&self, _: &Attachment, _: Duration) -> bool {
-        false
     }
 
     fn abort(&self, _: &Attachment) -> Result<(), HostError> {

@@ -10,8 +10,8 @@ use ballast_attach::names::is_volume_id;
 use ballast_attach::steps::{self, Step};
 
 use super::record::{Published, Record};
-use super::{Worker, known_id, path};
-use crate::error::{CallError, required};
+use super::{Worker, path};
+use crate::error::{CallError, known_id, required};
 use crate::modes::{self, Use};
 use crate::v1::{
     NodePublishVolumeRequest, NodePublishVolumeResponse, NodeUnpublishVolumeRequest,
@@ -36,14 +36,13 @@ impl Worker {
         let id = known_id(id)?;
         let _held = self.hold(id)?;
         let staged = self.records.read(id)?;
-        let record = staged.ok_or_else(|| CallError::NotStaged(id.to_owned()))?;
+        let mut record = staged.ok_or_else(|| CallError::NotStaged(id.to_owned()))?;
         if record.block != wanted.access.is_block() {
             return Err(CallError::StagedDiffers(id.to_owned()));
         }
         let read_only = request.readonly || wanted.read_only || record.read_only;
         self.revive(asking, &record, Some(&target))?;
         let mut source = self.source(&record)?;
-        let mut record = record;
         self.admit(&mut record, &wanted, &target, read_only)?;
         steps::reached(Step::TargetNoted);
         if record.block && read_only && record.is_writable() {

@@ -7,8 +7,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ballast_attach::address::{Address, parse_addresses};
-use ballast_attach::attacher::{Attachment, DRIVER, Plan, Protocol};
+use ballast_attach::address::{Address, join_addresses, parse_addresses};
+use ballast_attach::attacher::{Attachment, DRIVER, Protocol};
 use ballast_attach::host::{HostError, files, mounts};
 use ballast_attach::names::export_name;
 use serde::{Deserialize, Serialize};
@@ -74,7 +74,6 @@ pub struct Record {
     pub copy: Option<ReplayCopy>,
 }
 
-/// A target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Published {
@@ -93,31 +92,27 @@ impl Record {
         fs_type: String,
         staging: PathBuf,
     ) -> Record {
-        let flags = match access {
-            Access::Block => Vec::new(),
-            Access::Mount { flags, .. } => flags.clone(),
-        };
         Record {
             protocol: Protocol::Nbd,
             volume_id: volume_id.to_owned(),
             export: context.export(),
             epoch: context.epoch,
-            addresses: joined(addresses),
+            addresses: join_addresses(addresses),
             read_only: context.read_only,
             single_publisher: context.mode == ballast_api::v1::LeaseMode::SingleNodePublisher,
             block: access.is_block(),
             fs_type,
-            flags,
+            flags: access.flags().to_vec(),
             staging,
             published: Vec::new(),
             copy: None,
         }
     }
 
-    /// The same staging, attached as `plan` says. The plan is for the same volume and lease.
-    pub fn with_plan(&self, plan: Plan) -> Record {
-        let Attachment { export, addresses, .. } = plan.attachment;
-        Record { protocol: plan.protocol, export, addresses: joined(&addresses), ..self.clone() }
+    /// The same staging, by another attachment of the same volume and lease.
+    pub fn with_attachment(&self, attachment: Attachment) -> Record {
+        let Attachment { protocol, export, addresses, .. } = attachment;
+        Record { protocol, export, addresses: join_addresses(&addresses), ..self.clone() }
     }
 
     /// The same staging, by the NBD export of a copy.
@@ -143,14 +138,12 @@ impl Record {
         !self.read_only || self.copy.is_some()
     }
 
-    pub fn plan(&self) -> Plan {
-        Plan { protocol: self.protocol, epoch: self.attached().1, attachment: self.attachment() }
-    }
-
     pub fn attachment(&self) -> Attachment {
         Attachment {
             owner: DRIVER.to_owned(),
             volume_id: self.attached().0.to_owned(),
+            epoch: self.attached().1,
+            protocol: self.protocol,
             export: self.export.clone(),
             addresses: parse_addresses(&self.addresses).unwrap_or_default(),
             read_only: !self.is_writable(),
@@ -171,10 +164,6 @@ impl Record {
         (&self.staging, self.block, &self.fs_type, &self.flags, self.read_only)
             == (&other.staging, other.block, &other.fs_type, &other.flags, other.read_only)
     }
-}
-
-fn joined(addresses: &[Address]) -> String {
-    addresses.iter().map(Address::as_str).collect::<Vec<_>>().join(",")
 }
 
 #[derive(Clone, Debug)]
@@ -219,11 +208,8 @@ impl Records {
 
     /// All records that can be read.
     pub fn all(&self) -> Vec<Record> {
-        let files = fs::read_dir(&self.folder).into_iter().flatten().flatten();
-        let read = |file: fs::DirEntry| {
-            self.read(file.file_name().to_str()?.strip_suffix(".json")?).ok()?
-        };
-        files.filter_map(read).collect()
+        let read = |name: String| self.read(name.strip_suffix(".json")?).ok()?;
+        files::names_in(&self.folder).filter_map(read).collect()
     }
 
     /// Writes a record, durably.
@@ -247,17 +233,13 @@ impl Records {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::context::tests::context;
 
     const ID: &str = "7e0ec0a1-47d5-4f0e-9a4b-7b4b1d1f8a55";
 
     fn record() -> Record {
-        let context = PublishContext {
-            volume: "db-0".to_owned(),
-            epoch: 3,
-            mode: ballast_api::v1::LeaseMode::SingleNodePublisher,
-            read_only: false,
-            addresses: parse_addresses("127.0.0.1:1").unwrap(),
-        };
+        let context = context(ballast_api::v1::LeaseMode::SingleNodePublisher, "127.0.0.1:1");
+        let context = PublishContext { epoch: 3, ..context };
         let access =
             Access::Mount { fs_type: "ext4".to_owned(), flags: vec!["noatime".to_owned()] };
         Record::new(ID, &context, &context.addresses, &access, "ext4".into(), "/staging".into())
@@ -265,8 +247,8 @@ mod tests {
 
     #[test]
     fn records_are_kept_replaced_and_removed() {
-        let folder = std::env::temp_dir().join(format!("ballast-csi-{}", std::process::id()));
-        let records = Records::open(&folder).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let records = Records::open(folder.path()).unwrap();
         assert_eq!(records.read(ID).unwrap(), None);
         let mut record = record();
         assert!(record.single_publisher);
@@ -281,7 +263,6 @@ mod tests {
         records.remove(ID).unwrap();
         records.remove(ID).unwrap();
         assert_eq!(fs::read_dir(&records.folder).unwrap().count(), 0);
-        fs::remove_dir_all(folder).unwrap();
     }
 
     #[test]
@@ -294,7 +275,7 @@ mod tests {
             ) + r#""published":[]}"#
         };
         for (version, protocol) in [(1, Protocol::Nbd), (2, Protocol::Nvme)] {
-            let record = record().with_plan(Plan { protocol, ..record().plan() });
+            let record = record().with_attachment(Attachment { protocol, ..record().attachment() });
             assert_eq!(serde_json::to_string(&record).unwrap(), stored(version));
             assert_eq!(serde_json::from_str::<Record>(&stored(version)).unwrap(), record);
         }

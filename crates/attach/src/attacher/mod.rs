@@ -12,23 +12,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_secure::Certificates;
-use tokio::runtime::Handle;
 
 use crate::address::Address;
-use crate::cluster::{Asking, Cluster};
+use crate::cluster::Asking;
 use crate::error::AttachError;
-use crate::host::disks::Pin;
+use crate::host::disks::{self, Pin};
 use crate::host::{HostError, superblock};
 
 /// The owner of the CSI driver's attachments.
 pub const DRIVER: &str = "ballast";
 
+/// The caller records it before it attaches, and finds the device by it after a restart.
 #[derive(Clone, Debug)]
 pub struct Attachment {
     /// The attachment's owner: [`DRIVER`], or a mapping. Kernel devices are host-wide, and each
     /// owner touches only its own.
     pub owner: String,
     pub volume_id: String,
+    /// The lease's epoch, which is its fencing token.
+    pub epoch: u64,
+    /// The protocol that the export and the addresses are for.
+    pub protocol: Protocol,
     /// The NBD export or the NVMe subsystem, which names the lease.
     pub export: String,
     /// Where it is served, the best first.
@@ -51,17 +55,6 @@ pub enum Protocol {
     /// NBD, by the kernel's client or through FUSE.
     Nbd,
     Nvme,
-}
-
-/// An attachment with its protocol and lease. The caller records it before it attaches, and finds
-/// the device by it after a restart.
-#[derive(Clone, Debug)]
-pub struct Plan {
-    /// The protocol that the attachment's export and addresses are for.
-    pub protocol: Protocol,
-    /// The lease's epoch, which is its fencing token.
-    pub epoch: u64,
-    pub attachment: Attachment,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,6 +88,12 @@ pub trait Attacher: Send + Sync {
 
     fn state(&self, attachment: &Attachment) -> Result<State, HostError>;
 
+    /// The device, if its state is known to be [`State::Attached`].
+    fn device(&self, attachment: &Attachment) -> Option<PathBuf> {
+        let Ok(State::Attached(device)) = self.state(attachment) else { return None };
+        Some(device)
+    }
+
     /// The condition of a device that was attached. Asks no server, and does not touch the device.
     fn condition(&self, attachment: &Attachment) -> Result<Condition, HostError>;
 
@@ -111,7 +110,9 @@ pub trait Attacher: Send + Sync {
     fn grow(&self, attachment: &Attachment, at_least: u64) -> Result<u64, HostError>;
 
     /// Whether the servers still serve the device: a block can be read within this time.
-    fn answers(&self, attachment: &Attachment, time: Duration) -> bool;
+    fn answers(&self, attachment: &Attachment, time: Duration) -> bool {
+        self.device(attachment).is_some_and(|device| disks::can_be_read(&device, 0, time))
+    }
 
     /// Makes every request that waits for a server fail, now and from now on.
     fn abort(&self, attachment: &Attachment) -> Result<(), HostError>;
@@ -142,18 +143,14 @@ pub trait Attacher: Send + Sync {
         Ok(false)
     }
 
-    /// The plan with the addresses at which to attach the volume now. Blocks: call it on a blocking
-    /// thread of the runtime.
+    /// The attachment with the addresses at which the volume is served now. Blocks: call it on a
+    /// blocking thread of the runtime.
     ///
     /// # Errors
     /// When the cluster must be asked and does not answer, or the lease has ended.
-    fn readdress(&self, _asking: &Asking, plan: Plan) -> Result<Plan, AttachError> {
-        Ok(plan)
+    fn readdress(&self, _asking: &Asking, old: Attachment) -> Result<Attachment, AttachError> {
+        Ok(old)
     }
-
-    /// One round of upkeep: brings the paths of the recorded `plans` in line with their volumes'
-    /// replicas and leases. Ignores the plans of other attachers.
-    fn keep_paths(&self, _cluster: &Cluster, _runtime: &Handle, _plans: &dyn Fn() -> Vec<Plan>) {}
 }
 
 /// The sector size for the volume readable at `device`. Normally the volume block size, so that a

@@ -1,12 +1,11 @@
 //! The kernel's NVMe/TCP initiator, with one path to each node that has a replica.
 //!
 //! The kernel reconnects and fails over by itself, so a device needs this process only when its
-//! replicas move or its lease ends (`upkeep`). Keeps no files.
+//! replicas move or its lease ends (`keep_paths`). Keeps no files.
 
 mod agent;
 mod fabrics;
 mod sysfs;
-mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -14,24 +13,30 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use ballast_api::v1 as api;
 use ballast_nvme_tcp::names::{Subsystem, host_nqn};
 use ballast_secure::Certificates;
 use tokio::runtime::Handle;
 
 use self::agent::Agent;
 use self::sysfs::Controller;
-use self::upkeep::Upkeep;
-use super::{Attacher, Attachment, Condition, Plan, Protocol, State};
+use super::{Attacher, Attachment, Condition, Protocol, State};
 use crate::address::Address;
-use crate::cluster::{Asking, Cluster};
+use crate::cluster::{Asking, Cluster, ClusterError};
 use crate::error::AttachError;
 use crate::host::disks::{self, Pin};
 use crate::host::{HostError, locked, poll, wait_for, within};
-use crate::limits::{DEVICE_TIME, OPEN_TIME};
+use crate::limits::{DEVICE_TIME, OPEN_TIME, UPKEEP_TIME};
+use crate::servers;
 
 /// How long an NVMe device may take to show a new size or its disk before it is scanned again.
 const NVME_RESCAN_TIME: Duration = Duration::from_secs(2);
 
+/// Rounds of `UPKEEP_TIME` after which the cluster is asked about all volumes, which may have
+/// gained a replica: a minute.
+const NVME_WHOLE_ROUNDS: u64 = 12;
+
+#[derive(Default)]
 pub struct NvmeAttacher {
     /// The name that this host holds its leases under.
     host: String,
@@ -46,6 +51,21 @@ pub struct NvmeAttacher {
     wanted: Mutex<BTreeMap<String, usize>>,
     /// If this host has a certificate.
     agent: Option<Agent>,
+}
+
+pub(crate) struct Servers {
+    /// Of the replicas that answer and serve NVMe, the best first.
+    pub(crate) addresses: Vec<Address>,
+    /// How many paths the volume has when all nodes answer.
+    pub(crate) replicas: usize,
+}
+
+/// What one round of upkeep leaves to the next.
+#[derive(Default)]
+struct Upkeep {
+    rounds: u64,
+    /// The subsystems that the cluster has answered about since it was last asked about all.
+    checked: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -77,13 +97,12 @@ pub(crate) fn do_answer(addresses: &[Address], count: usize) -> bool {
 }
 
 /// The same attachment by NVMe, through these addresses. Unchanged if its lease names no subsystem.
-pub(crate) fn plan(other: &Plan, addresses: Vec<Address>) -> Plan {
-    let Some(subsystem) = Subsystem::of_lease(&other.attachment.volume_id, other.epoch) else {
+pub(crate) fn by_nvme(other: &Attachment, addresses: Vec<Address>) -> Attachment {
+    let Some(subsystem) = Subsystem::of_lease(&other.volume_id, other.epoch) else {
         return other.clone();
     };
     let export = subsystem.to_string();
-    let attachment = Attachment { export, addresses, ..other.attachment.clone() };
-    Plan { protocol: Protocol::Nvme, epoch: other.epoch, attachment }
+    Attachment { protocol: Protocol::Nvme, export, addresses, ..other.clone() }
 }
 
 fn resolve(addresses: &[Address]) -> Vec<SocketAddr> {
@@ -115,14 +134,7 @@ impl NvmeAttacher {
         instead: BTreeMap<u32, Address>,
         own: Option<Arc<Certificates>>,
     ) -> Self {
-        Self {
-            host: host.to_owned(),
-            instead,
-            changing: Mutex::default(),
-            upkeep: Mutex::default(),
-            wanted: Mutex::default(),
-            agent: own.map(Agent::new),
-        }
+        Self { host: host.to_owned(), instead, agent: own.map(Agent::new), ..Self::default() }
     }
 
     /// Why this host can't attach by NVMe, if it can't.
@@ -205,11 +217,6 @@ impl NvmeAttacher {
         !self.of_volume(volume_id).is_empty()
     }
 
-    /// Whether a path under the attachment's lease is connected.
-    fn has_live_path(&self, attachment: &Attachment) -> bool {
-        self.of_lease(attachment).iter().any(Controller::is_live)
-    }
-
     /// The paths of each subsystem that has any.
     fn count_paths(&self) -> BTreeMap<String, PathCount> {
         let mut counts = BTreeMap::<_, PathCount>::new();
@@ -278,10 +285,115 @@ impl NvmeAttacher {
         }
     }
 
-    fn disk(&self, attachment: &Attachment) -> Option<PathBuf> {
-        match self.state(attachment) {
-            Ok(State::Attached(disk)) => Some(disk),
-            _ => None,
+    /// Asks the cluster, because the addresses that came with a lease can be months old.
+    pub(crate) async fn servers(
+        &self,
+        asking: &Asking,
+        attachment: &Attachment,
+        nodes: &[api::Node],
+    ) -> Result<Servers, AttachError> {
+        let (volume, replicas) = asking.volume_now(&attachment.volume_id).await?;
+        if volume.leases.iter().all(|lease| lease.epoch != attachment.epoch) {
+            let over = format!("lease {} is not in force", attachment.epoch);
+            return Err(HostError::LeaseOver(over).into());
+        }
+        let (host, instead) = (&self.host, &self.instead);
+        let first = servers::first_node(&volume, attachment.epoch);
+        let addresses = servers::nvme_addresses(host, first, &replicas, nodes, instead);
+        let has_replica =
+            |node: &&api::Node| replicas.iter().any(|replica| replica.node == node.id);
+        Ok(Servers { addresses, replicas: nodes.iter().filter(has_replica).count() })
+    }
+
+    /// Removes the volume's paths if its lease is over. Otherwise returns its servers, if the
+    /// cluster names them.
+    fn check_lease(
+        &self,
+        asking: &Asking,
+        runtime: &Handle,
+        attachment: &Attachment,
+        nodes: &[api::Node],
+    ) -> Option<Servers> {
+        let refusal = match runtime.block_on(self.servers(asking, attachment, nodes)) {
+            Ok(servers) => return Some(servers),
+            Err(refusal) => refusal,
+        };
+        let is_over = match &refusal {
+            AttachError::Host(HostError::LeaseOver(_)) => true,
+            // Another cluster would not know the volume either, while its own still serves it.
+            // No path is open during a failover, but a deletion ends even the standbys.
+            AttachError::Cluster(ClusterError::VolumeUnknown(_)) => {
+                !self.of_lease(attachment).iter().any(Controller::is_live)
+            }
+            _ => false,
+        };
+        let volume = &attachment.volume_id;
+        if is_over {
+            tracing::error!(
+                volume, %refusal,
+                "abandoning the device: every request fails from now on; detach the volume and \
+                 attach it again"
+            );
+            self.abandon(attachment);
+        } else {
+            tracing::debug!(volume, %refusal, "cannot check the volume's NVMe paths");
+        }
+        None
+    }
+
+    /// One round of upkeep: brings the paths of the `recorded` attachments in line with their
+    /// volumes' replicas and leases. Paths that somebody else has made stay.
+    ///
+    /// Asks the cluster about the volumes with a dead or missing path, and now and then about all.
+    pub(crate) fn keep_paths(
+        &self,
+        cluster: &Cluster,
+        runtime: &Handle,
+        recorded: impl Fn() -> Vec<Attachment>,
+    ) {
+        let mut upkeep = locked(&self.upkeep);
+        let counts = self.count_paths();
+        // Paths can't reconnect without the agent, also while the cluster does not answer.
+        if let Some(agent) = self.agent.as_ref().filter(|_| !counts.is_empty())
+            && let Err(why) = agent.start()
+        {
+            tracing::debug!(why, "NVMe paths get no TLS");
+        }
+        let asks_about_all = upkeep.rounds.is_multiple_of(NVME_WHOLE_ROUNDS);
+        upkeep.rounds += 1;
+        upkeep.checked.retain(|subsystem| counts.contains_key(subsystem) && !asks_about_all);
+        locked(&self.wanted).retain(|subsystem, _| counts.contains_key(subsystem));
+        let mut due = if counts.is_empty() { Vec::new() } else { recorded() };
+        due.retain(|attachment| {
+            let export = &attachment.export;
+            let wanted = locked(&self.wanted)
+                .get(export)
+                .copied()
+                .filter(|_| upkeep.checked.contains(export));
+            let count = counts.get(export);
+            count.is_some_and(|count| count.live < count.all || wanted != Some(count.all))
+        });
+        if due.is_empty() {
+            return;
+        }
+        let asking = || cluster.within(UPKEEP_TIME);
+        let nodes = runtime.block_on(asking().nodes());
+        let unasked = |refusal: &ClusterError| {
+            tracing::warn!(%refusal, "cannot ask the cluster about NVMe paths; will retry");
+        };
+        let Ok(nodes) = nodes.inspect_err(unasked) else { return };
+        // All leases first: pods hang until theirs is checked, and connecting can be slow.
+        let check = |attachment| {
+            Some((self.check_lease(&asking(), runtime, &attachment, &nodes)?, attachment))
+        };
+        let in_force: Vec<_> = due.into_iter().filter_map(check).collect();
+        let mut probes = Probes::default();
+        for (Servers { addresses, replicas }, attachment) in in_force {
+            let are_all = addresses.len() >= replicas;
+            let attachment = Attachment { addresses, ..attachment };
+            self.repair(&attachment, are_all, &mut probes);
+            locked(&self.wanted).insert(attachment.export.clone(), replicas);
+            upkeep.checked.insert(attachment.export);
         }
     }
 }
@@ -334,7 +446,7 @@ impl Attacher for NvmeAttacher {
             }
         }
         // The disk appears when a path is open, and its node in /dev a moment later.
-        let check = || self.disk(attachment).filter(|disk| disk.exists());
+        let check = || self.device(attachment).filter(|disk| disk.exists());
         let what = format!("waiting for an open path to {subsystem}");
         let disk = self.scan_until(attachment, OPEN_TIME, check);
         let disk = disk.ok_or(HostError::Slow { what, after: OPEN_TIME })?;
@@ -345,14 +457,10 @@ impl Attacher for NvmeAttacher {
     }
 
     fn grow(&self, attachment: &Attachment, at_least: u64) -> Result<u64, HostError> {
-        let size = || disks::size(&self.disk(attachment)?).ok().filter(|&size| size >= at_least);
+        let size = || disks::size(&self.device(attachment)?).ok().filter(|&size| size >= at_least);
         let what = format!("waiting for the new size of {}", attachment.export);
         self.scan_until(attachment, DEVICE_TIME, size)
             .ok_or(HostError::Slow { what, after: DEVICE_TIME })
-    }
-
-    fn answers(&self, attachment: &Attachment, time: Duration) -> bool {
-        self.disk(attachment).is_some_and(|disk| disks::can_be_read(&disk, 0, time))
     }
 
     fn abort(&self, attachment: &Attachment) -> Result<(), HostError> {
@@ -376,7 +484,7 @@ impl Attacher for NvmeAttacher {
     fn pin(&self, attachment: &Attachment, device: &Path) -> Result<Option<Pin>, HostError> {
         let pin = Pin::on(device)?;
         let gone = || HostError::Unexpected(format!("the disk of {} is gone", attachment.export));
-        self.disk(attachment).filter(|disk| disk == device).map(|_| Some(pin)).ok_or_else(gone)
+        self.device(attachment).filter(|disk| disk == device).map(|_| Some(pin)).ok_or_else(gone)
     }
 
     /// A path stays open only while its node answers.
@@ -389,14 +497,10 @@ impl Attacher for NvmeAttacher {
         Ok(!matches!(self.state(attachment)?, State::Attached(_)))
     }
 
-    fn readdress(&self, asking: &Asking, old: Plan) -> Result<Plan, AttachError> {
+    fn readdress(&self, asking: &Asking, old: Attachment) -> Result<Attachment, AttachError> {
         let runtime = Handle::current();
         let nodes = runtime.block_on(asking.nodes())?;
         let servers = runtime.block_on(self.servers(asking, &old, &nodes))?;
-        Ok(plan(&old, servers.addresses))
-    }
-
-    fn keep_paths(&self, cluster: &Cluster, runtime: &Handle, plans: &dyn Fn() -> Vec<Plan>) {
-        locked(&self.upkeep).run_round(self, cluster, runtime, plans);
+        Ok(by_nvme(&old, servers.addresses))
     }
 }

@@ -109,7 +109,6 @@ impl Drop for Pin {
     }
 }
 
-/// Whether [`read_block`] succeeds.
 pub fn can_be_read(path: &Path, offset: u64, time: Duration) -> bool {
     read_block(path, offset, time).is_ok()
 }

@@ -42,6 +42,12 @@ pub fn remove_target(path: &Path) -> Result<(), HostError> {
     removed.map_err(HostError::file(path, "removed"))
 }
 
+/// The names in a folder; none if it can't be read.
+pub fn names_in(folder: impl AsRef<Path>) -> impl Iterator<Item = String> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().into_string().ok())
+}
+
 /// Makes a folder with its parents.
 pub fn make_folder(path: &Path) -> Result<(), HostError> {
     fs::create_dir_all(path).map_err(HostError::file(path, "made"))

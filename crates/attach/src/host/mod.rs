@@ -129,6 +129,6 @@ pub(crate) fn wait_for<T>(
 }
 
 /// Ignores poisoning: a thread that has panicked over one device must not stop the others.
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

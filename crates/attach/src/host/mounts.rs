@@ -105,7 +105,6 @@ fn unescape(text: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// The numbers of a block device.
 pub fn device_numbers(device: &Path) -> Result<(u64, u64), HostError> {
     let number = fs::metadata(device).map_err(HostError::file(device, "looked at"))?.rdev();
     Ok((nix::sys::stat::major(number), nix::sys::stat::minor(number)))
@@ -266,9 +265,9 @@ mod tests {
     #[test]
     fn symlinks_are_resolved_in_the_existing_part_of_a_path() {
         use std::os::unix::fs::symlink;
-        let folder = std::env::temp_dir().join(format!("ballast-links-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let folder = scratch.path().canonicalize().unwrap();
         fs::create_dir_all(folder.join("real/place")).unwrap();
-        let folder = folder.canonicalize().unwrap();
         symlink("real", folder.join("link")).unwrap();
         symlink("../link/place", folder.join("real/last")).unwrap();
         symlink("around", folder.join("around")).unwrap();
@@ -282,6 +281,5 @@ mod tests {
         // A symlink loop, which the kernel can't resolve either.
         assert_eq!(resolve(&folder.join("around")), folder.join("around"));
         assert_eq!(resolve(Path::new("/")), Path::new("/"));
-        fs::remove_dir_all(folder).unwrap();
     }
 }

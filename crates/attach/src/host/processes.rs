@@ -8,8 +8,7 @@ use nix::sys::stat::{major, minor};
 use nix::unistd::Pid;
 
 fn all() -> impl Iterator<Item = Pid> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).map(Pid::from_raw)
+    super::files::names_in("/proc").filter_map(|name| name.parse().ok()).map(Pid::from_raw)
 }
 
 /// The processes that run this subcommand for this path, with their arguments.

@@ -49,10 +49,8 @@ pub fn make(device: &Path, name: &str) -> Result<PathBuf, HostError> {
 /// When losetup fails, or waits for a read that no server answers.
 pub fn remove(prefix: &str) -> Result<(), HostError> {
     // A process that was killed within `make` has left its node.
-    for entry in fs::read_dir(node("")).into_iter().flatten().flatten() {
-        if entry.file_name().to_string_lossy().starts_with(prefix) {
-            files::remove_target(&entry.path())?;
-        }
+    for name in files::names_in(node("")).filter(|name| name.starts_with(prefix)) {
+        files::remove_target(&node(&name))?;
     }
     find(prefix)?.iter().try_for_each(|device| disks::detach_loop(device))
 }

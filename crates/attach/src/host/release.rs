@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 
+use super::files::names_in;
 use super::{HostError, within};
 
 /// How often a device is polled until the kernel has released it.
@@ -122,16 +123,12 @@ pub fn holders(device: &Path) -> Vec<String> {
 }
 
 fn holders_in(disks: &Path, disk: &str) -> Vec<String> {
-    let names = |folder: PathBuf| {
-        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-        entries.flat_map(|entry| entry.file_name().into_string())
-    };
     let folder = disks.join(disk);
-    let partitions = names(folder.clone()).filter(|name| name.starts_with(disk));
+    let partitions = names_in(&folder).filter(|name| name.starts_with(disk));
     let parts = partitions.map(|name| (folder.join(&name), name));
     let mut found = Vec::new();
     for (folder, part) in parts.chain([(folder.clone(), disk.to_owned())]) {
-        for holder in names(folder.join("holders")) {
+        for holder in names_in(folder.join("holders")) {
             // The device mapper's tools do not take the kernel's name.
             let name = fs::read_to_string(disks.join(&holder).join("dm/name")).unwrap_or(holder);
             found.push(format!("{} on {part}", name.trim()));
@@ -166,9 +163,7 @@ fn completed_in(disks: &Path, name: &str) -> Option<u64> {
         return Some(own);
     };
     let prefix = format!("nvme{subsystem}c");
-    let names =
-        fs::read_dir(disks).ok()?.flatten().flat_map(|entry| entry.file_name().into_string());
-    let paths = names.filter(|disk| disk.starts_with(&prefix));
+    let paths = names_in(disks).filter(|disk| disk.starts_with(&prefix));
     Some(own + paths.filter_map(|path| count(&path)).sum::<u64>())
 }
 
@@ -181,21 +176,20 @@ mod tests {
 
     #[test]
     fn the_requests_of_an_nvme_disk_include_those_of_its_paths() {
-        let disks = std::env::temp_dir().join(format!("ballast-disks-{}", std::process::id()));
+        let disks = tempfile::tempdir().unwrap();
         let writes =
             [("nbd1", 2), ("nvme1n1", 0), ("nvme1c1n1", 10), ("nvme1c7n1", 5), ("nvme12c1n1", 99)];
         for (name, writes) in writes {
-            fs::create_dir_all(disks.join(name)).unwrap();
-            fs::write(disks.join(name).join("stat"), format!("0 0 0 0 {writes} 0")).unwrap();
+            fs::create_dir_all(disks.path().join(name)).unwrap();
+            fs::write(disks.path().join(name).join("stat"), format!("0 0 0 0 {writes} 0")).unwrap();
         }
-        let counts = ["nbd1", "nvme1n1", "nvme12n1"].map(|name| completed_in(&disks, name));
-        fs::remove_dir_all(&disks).unwrap();
+        let counts = ["nbd1", "nvme1n1", "nvme12n1"].map(|name| completed_in(disks.path(), name));
         assert_eq!(counts, [Some(2), Some(15), None]);
     }
 
     #[test]
     fn the_holders_of_a_disk_and_of_its_partitions_are_named() {
-        let disks = std::env::temp_dir().join(format!("ballast-holders-{}", std::process::id()));
+        let disks = tempfile::tempdir().unwrap();
         for folder in [
             "nvme0n1/holders/bcache0",
             "nvme0n1/nvme0n1p1/holders/md127",
@@ -203,11 +197,10 @@ mod tests {
             "nvme1n1/holders",
             "dm-3/dm",
         ] {
-            fs::create_dir_all(disks.join(folder)).unwrap();
+            fs::create_dir_all(disks.path().join(folder)).unwrap();
         }
-        fs::write(disks.join("dm-3/dm/name"), "guest-root\n").unwrap();
-        let [held, free] = ["nvme0n1", "nvme1n1"].map(|name| holders_in(&disks, name));
-        fs::remove_dir_all(&disks).unwrap();
+        fs::write(disks.path().join("dm-3/dm/name"), "guest-root\n").unwrap();
+        let [held, free] = ["nvme0n1", "nvme1n1"].map(|name| holders_in(disks.path(), name));
         assert_eq!(held, ["bcache0 on nvme0n1", "guest-root on nvme0n1p2", "md127 on nvme0n1p1"]);
         assert_eq!(free, [""; 0]);
     }

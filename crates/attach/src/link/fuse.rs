@@ -13,7 +13,6 @@ use std::path::Path;
 use nix::fcntl::OFlag;
 use nix::mount::{MsFlags, mount};
 
-/// The type under which the file system is mounted.
 pub const FS_TYPE: &str = "fuse.ballast";
 
 /// The largest read or write that the kernel sends us: the most a volume accepts in one write.

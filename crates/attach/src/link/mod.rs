@@ -30,7 +30,7 @@ use tokio::time::Instant;
 
 use crate::address::{Address, parse_address, parse_socket};
 use crate::logging;
-use crate::nbd::{self, Command, ConnectError, Meaning};
+use crate::nbd::{self, Client, Command, ConnectError};
 use crate::route::Route;
 use crate::server_list::ServerList;
 use fuse::Operation;
@@ -50,7 +50,6 @@ pub const REFUSED_MARK: &str = "refused";
 /// The most requests that a link has in flight. At this limit it stops reading from the kernel.
 const LINK_REQUESTS_MAX: usize = 128;
 
-/// The link's command line.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "ballast-csi fuse-link", about = "Serves a volume as a file (internal)")]
 pub struct LinkCli {
@@ -88,25 +87,26 @@ pub fn main(words: impl Iterator<Item = std::ffi::OsString>) -> ExitCode {
     let name = std::ffi::OsString::from(SUBCOMMAND);
     let cli = LinkCli::parse_from(std::iter::once(name).chain(words));
     logging::start("info");
-    match run(&cli) {
+    match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");
-            ExitCode::from(error.exit_code())
+            let is_over = matches!(error, LinkError::Connect(error) if error.is_lease_over());
+            ExitCode::from(if is_over { LEASE_OVER_EXIT } else { 1 })
         }
     }
 }
 
 /// Serves until the file is unmounted.
-fn run(cli: &LinkCli) -> Result<(), LinkError> {
+fn run(cli: LinkCli) -> Result<(), LinkError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let route = Route::new(cli.socket.as_ref(), &cli.addresses).own_first();
         let servers = cli.servers.clone().map(ServerList);
         let own = cli.tls_dir.as_deref().map(Certificates::open).transpose()?;
         crate::tls::follow_renewals(own.as_ref());
-        let (export, volume_id) = (cli.export.clone(), cli.volume_id.clone());
-        let mut upstream = Upstream::new(Target { own, export, volume_id, route, servers });
+        let client = Client { own, export: cli.export.clone(), volume_id: cli.volume_id.clone() };
+        let mut upstream = Upstream::new(Target { client, route, servers });
         // The mount signals that the link is ready, so connect first.
         let size = upstream.first().await?;
         let device = fuse::mount_over(&cli.file, cli.read_only)?;
@@ -115,17 +115,8 @@ fn run(cli: &LinkCli) -> Result<(), LinkError> {
         #[allow(deprecated)]
         let device = AsyncFd::with_interest(device, Interest::READABLE | Interest::ERROR)?;
         tracing::info!(file = %cli.file.display(), size, "serving");
-        let mut link = Link {
-            file: cli.file.clone(),
-            device,
-            upstream,
-            waiting: BTreeMap::new(),
-            sequence: 0,
-            size,
-            read_only: cli.read_only,
-            patience: Duration::from_secs(cli.patience),
-            ended: false,
-        };
+        let waiting = BTreeMap::new();
+        let mut link = Link { cli, device, upstream, waiting, sequence: 0, size, ended: false };
         link.serve().await?;
         Ok(())
     })
@@ -143,17 +134,6 @@ enum LinkError {
     Host(#[from] io::Error),
 }
 
-impl LinkError {
-    fn exit_code(&self) -> u8 {
-        match self {
-            LinkError::Connect(ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {
-                LEASE_OVER_EXIT
-            }
-            _ => 1,
-        }
-    }
-}
-
 struct Waiting {
     unique: u64,
     /// The length of a write, which its reply reports.
@@ -163,15 +143,13 @@ struct Waiting {
 }
 
 struct Link {
-    file: PathBuf,
+    cli: LinkCli,
     device: AsyncFd<File>,
     upstream: Upstream,
     /// By cookie. The lower half of a cookie is the length of the data that the reply brings.
     waiting: BTreeMap<u64, Waiting>,
     sequence: u32,
     size: u64,
-    read_only: bool,
-    patience: Duration,
     ended: bool,
 }
 
@@ -180,7 +158,7 @@ impl Link {
         let mut grown = signal(SignalKind::hangup())?;
         let mut buffer = vec![0; fuse::REQUEST_BYTES];
         while !self.ended {
-            let out_of_patience = self.upstream.lost_at().map(|lost| lost + self.patience);
+            let out_of_patience = self.out_of_patience();
             let may_fail = !self.waiting.is_empty() && out_of_patience.is_some();
             tokio::select! {
                 biased;
@@ -199,6 +177,11 @@ impl Link {
             }
         }
         Ok(())
+    }
+
+    /// When requests begin to fail; `None` while there is a server.
+    fn out_of_patience(&self) -> Option<Instant> {
+        self.upstream.lost_at.map(|lost| lost + Duration::from_secs(self.cli.patience))
     }
 
     fn reading_failed(&mut self, error: &io::Error) -> io::Result<()> {
@@ -222,7 +205,7 @@ impl Link {
                 self.reply(unique, answer);
             }
             Operation::GetAttributes => {
-                self.reply(unique, Ok(fuse::attributes_body(self.size, self.read_only)));
+                self.reply(unique, Ok(fuse::attributes_body(self.size, self.cli.read_only)));
             }
             Operation::Open => self.reply(unique, Ok(fuse::open_body())),
             Operation::StatFs => self.reply(unique, Ok(fuse::statfs_body(self.size))),
@@ -230,7 +213,7 @@ impl Link {
             Operation::Forget => {}
             Operation::Destroy => self.ended = true,
             Operation::Read { offset, length } => self.read(unique, offset, length),
-            Operation::Write { .. } | Operation::Zero { .. } if self.read_only => {
+            Operation::Write { .. } | Operation::Zero { .. } if self.cli.read_only => {
                 self.reply(unique, Err(Errno::EROFS));
             }
             Operation::Write { offset, data } => {
@@ -256,9 +239,7 @@ impl Link {
     }
 
     fn send(&mut self, unique: u64, command: Command, offset: u64, length: u32, data: &[u8]) {
-        if self.upstream.refused_for_good()
-            || self.upstream.lost_at().is_some_and(|lost| lost.elapsed() > self.patience)
-        {
+        if self.upstream.refused || self.out_of_patience().is_some_and(|end| Instant::now() > end) {
             self.reply(unique, Err(Errno::EIO));
             return;
         }
@@ -301,7 +282,7 @@ impl Link {
     }
 
     fn mark(&self, mark: &str, is_set: bool) {
-        let path = self.file.with_extension(mark);
+        let path = self.cli.file.with_extension(mark);
         // Only the report of the volume's health depends on it.
         let _ = if is_set { std::fs::write(path, "") } else { std::fs::remove_file(path) };
     }

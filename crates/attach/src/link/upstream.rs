@@ -1,10 +1,8 @@
 //! The link's connection to an NBD server, re-established whenever it is lost.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_secure::Certificates;
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
@@ -13,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::address::Address;
 use crate::limits::GREETING_TIME;
-use crate::nbd::{self, ConnectError, Export, Meaning, REPLY_BYTES, Stream};
+use crate::nbd::{self, Client, ConnectError, Export, REPLY_BYTES, Stream};
 use crate::route::Route;
 use crate::server_list::ServerList;
 
@@ -33,7 +31,6 @@ pub enum Event {
         cookie: u64,
         /// The NBD error number; 0 on success.
         error: u32,
-        /// What was read.
         data: Vec<u8>,
     },
     /// The server is gone, and another is looked for.
@@ -53,9 +50,7 @@ enum FromTask {
 /// The export to open, and where to look for it.
 #[derive(Clone)]
 pub struct Target {
-    pub own: Option<Arc<Certificates>>,
-    pub export: String,
-    pub volume_id: Option<String>,
+    pub client: Client,
     pub route: Route,
     pub servers: Option<ServerList>,
 }
@@ -65,9 +60,25 @@ impl Target {
         self.route.follow(&self.servers.as_ref().map_or_default(ServerList::read));
     }
 
-    async fn connect(&self, address: &Address) -> Result<Export, ConnectError> {
-        let (own, volume_id) = (self.own.as_deref(), self.volume_id.as_deref());
-        nbd::connect_holding(own, address, &self.export, volume_id).await
+    /// Tries the servers in rounds until one opens the export, the lease is over, or `continues`
+    /// says no after a server's error.
+    async fn find(
+        &mut self,
+        mut continues: impl FnMut(&ConnectError) -> bool,
+    ) -> Result<Export, ConnectError> {
+        loop {
+            self.follow_servers();
+            let mut round = self.route.round();
+            while let Some(address) = round.next() {
+                match self.client.connect_holding(address).await {
+                    Err(error) if !error.is_lease_over() && continues(&error) => {
+                        round.failed(&error)
+                    }
+                    ended => return ended,
+                }
+            }
+            tokio::time::sleep(LINK_PAUSE).await;
+        }
     }
 }
 
@@ -77,8 +88,10 @@ pub struct Upstream {
     tasks: JoinSet<()>,
     events: mpsc::UnboundedReceiver<FromTask>,
     requests: Option<mpsc::UnboundedSender<Bytes>>,
-    lost_at: Option<Instant>,
-    refused: bool,
+    /// When the connection was lost; `None` while connected.
+    pub lost_at: Option<Instant>,
+    /// Whether the lease has ended, so that reconnecting is impossible.
+    pub refused: bool,
 }
 
 impl Upstream {
@@ -100,40 +113,18 @@ impl Upstream {
     /// The last server's error, when none opens the export in time or one refuses permanently.
     pub async fn first(&mut self) -> Result<u64, ConnectError> {
         let start = Instant::now();
-        loop {
-            self.target.follow_servers();
-            let route = self.target.route.clone();
-            let mut round = route.round();
-            while let Some(address) = round.next() {
-                match self.target.connect(address).await {
-                    Ok(export) => {
-                        let size = export.size;
-                        tracing::info!(server = %address, size, "opened");
-                        self.open(export);
-                        return Ok(size);
-                    }
-                    Err(error @ ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {
-                        return Err(error);
-                    }
-                    Err(error) if start.elapsed() > LINK_OPEN_TIME => return Err(error),
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot use this server; trying the next");
-                        round.failed(&error);
-                    }
-                }
+        let continues = |error: &ConnectError| {
+            let is_time = start.elapsed() <= LINK_OPEN_TIME;
+            if is_time {
+                tracing::warn!(%error, "cannot use this server; trying the next");
             }
-            tokio::time::sleep(LINK_PAUSE).await;
-        }
-    }
-
-    /// When the connection was lost; `None` while connected.
-    pub fn lost_at(&self) -> Option<Instant> {
-        self.lost_at
-    }
-
-    /// Whether the lease has ended, so that reconnecting is impossible.
-    pub fn refused_for_good(&self) -> bool {
-        self.refused
+            is_time
+        };
+        let export = self.target.find(continues).await?;
+        let size = export.size;
+        tracing::info!(server = %export.address, size, "opened");
+        self.open(export);
+        Ok(size)
     }
 
     /// Sends a request if connected. Otherwise the caller resends it after reconnecting.
@@ -144,7 +135,6 @@ impl Upstream {
         }
     }
 
-    /// Opens the export anew.
     pub fn reopen(&mut self) {
         if self.requests.is_some() {
             tracing::info!("reopening the export");
@@ -212,33 +202,19 @@ impl Upstream {
 
 async fn find(mut target: Target, events: mpsc::UnboundedSender<FromTask>) {
     let mut warned_of = BTreeSet::new();
-    loop {
-        target.follow_servers();
-        let mut round = target.route.round();
-        while let Some(address) = round.next() {
-            let event = match target.connect(address).await {
-                Ok(export) => FromTask::Opened(export),
-                Err(error @ ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {
-                    FromTask::Refused(error.to_string())
-                }
-                Err(error @ ConnectError::OtherVolume { .. })
-                    if warned_of.insert(address.clone()) =>
-                {
-                    tracing::warn!(%error, "cannot use this server; trying the next");
-                    continue;
-                }
-                Err(error) => {
-                    tracing::debug!(%error, "not this server");
-                    round.failed(&error);
-                    continue;
-                }
-            };
-            // If the receiver is gone, the search has been cancelled.
-            let _ = events.send(event);
-            return;
+    let continues = |error: &ConnectError| {
+        match error {
+            ConnectError::OtherVolume { address, .. } if warned_of.insert(address.clone()) => {
+                tracing::warn!(%error, "cannot use this server; trying the next");
+            }
+            _ => tracing::debug!(%error, "not this server"),
         }
-        tokio::time::sleep(LINK_PAUSE).await;
-    }
+        true
+    };
+    let found = target.find(continues).await;
+    let event = found.map_or_else(|error| FromTask::Refused(error.to_string()), FromTask::Opened);
+    // If the receiver is gone, the search has been cancelled.
+    let _ = events.send(event);
 }
 
 /// Probes the server periodically: one that hangs or loses power does not close its connections.

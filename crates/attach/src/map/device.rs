@@ -36,10 +36,10 @@ pub(super) fn is_by_kernel(nbd: Nbd) -> Result<bool, MapError> {
     }
 }
 
-fn attacher(folder: &Path, record: &Record) -> Result<Box<dyn Attacher>, HostError> {
+fn attacher(record: &Record) -> Result<Box<dyn Attacher>, HostError> {
     Ok(match record.kernel {
-        true => Box::new(KernelAttacher::unwatching(&record.holder, folder)),
-        false => Box::new(fuse_attacher(folder)?),
+        true => Box::new(KernelAttacher::unwatching(&record.holder, &record.folder)),
+        false => Box::new(fuse_attacher(&record.folder)?),
     })
 }
 
@@ -49,13 +49,13 @@ fn fuse_attacher(folder: &Path) -> Result<FuseAttacher, HostError> {
 }
 
 /// The device, working or broken.
-pub(super) fn any(folder: &Path, record: &Record) -> Result<Option<PathBuf>, HostError> {
-    Ok(attacher(folder, record)?.devices(&record.attachment())?.pop())
+pub(super) fn any(record: &Record) -> Result<Option<PathBuf>, HostError> {
+    Ok(attacher(record)?.devices(&record.attachment())?.pop())
 }
 
 /// The device, if it is completely set up.
-pub(super) fn working(folder: &Path, record: &Record) -> Result<Option<PathBuf>, HostError> {
-    Ok(match attacher(folder, record)?.state(&record.attachment())? {
+pub(super) fn working(record: &Record) -> Result<Option<PathBuf>, HostError> {
+    Ok(match attacher(record)?.state(&record.attachment())? {
         State::Attached(device) if record.whole => Some(device),
         _ => None,
     })
@@ -71,22 +71,22 @@ pub(super) fn size(device: &Path) -> Option<u64> {
 
 /// Removes the device and its supervisor, provided that the device is unused and its dirty data
 /// reaches a node within `time`.
-pub(super) fn remove(folder: &Path, record: &Record, time: Duration) -> Result<(), MapError> {
-    let Some(device) = any(folder, record)? else { return remove_by_force(folder, record) };
-    refuse_used(record, &device, || user_or_claim(folder, &device))?;
+pub(super) fn remove(record: &Record, time: Duration) -> Result<(), MapError> {
+    let Some(device) = any(record)? else { return remove_by_force(record) };
+    refuse_used(record, &device, || user_or_claim(&record.folder, &device))?;
     let claimed = claim(&device)?;
-    settle(folder, record, &device, time)?;
-    note_whole(folder, record, false);
+    settle(record, &device, time)?;
+    note_whole(record, false);
     // Writing the record may have been slow, so check again.
-    settle(folder, record, &device, time).inspect_err(|_| note_whole(folder, record, true))?;
-    supervisor::stop(folder)?;
+    settle(record, &device, time).inspect_err(|_| note_whole(record, true))?;
+    supervisor::stop(&record.folder)?;
     if record.kernel {
-        attacher(folder, record)?.abort(&record.attachment())?;
+        attacher(record)?.abort(&record.attachment())?;
         drop(claimed);
     } else {
         drop(claimed);
         // /proc may not show every user, so the link keeps serving until the device is gone.
-        match fuse_attacher(folder)?.remove_device(&record.attachment()) {
+        match fuse_attacher(&record.folder)?.remove_device(&record.attachment()) {
             Err(HostError::Slow { .. }) => {
                 let user =
                     "by a process that can't be seen; it goes when that closes it".to_owned();
@@ -95,16 +95,16 @@ pub(super) fn remove(folder: &Path, record: &Record, time: Duration) -> Result<(
             removed => removed?,
         }
     }
-    detach(folder, record)
+    detach(record)
 }
 
 /// Waits until a claimed device has no user and a following flush writes nothing. A claim only
 /// prevents mounts: other processes may open the device and write during a flush.
-fn settle(folder: &Path, record: &Record, device: &Path, time: Duration) -> Result<(), MapError> {
+fn settle(record: &Record, device: &Path, time: Duration) -> Result<(), MapError> {
     let (start, devices) = (Instant::now(), [device.to_owned()]);
     loop {
         let (is_last, before) = (start.elapsed() > time, release::completed(&devices));
-        refuse_used(record, device, || user(folder, device))?;
+        refuse_used(record, device, || user(&record.folder, device))?;
         // Flush in a child process, because a process blocked on a server can't exit. A failed
         // flush means that no write will ever land.
         match tools::run("blockdev", &["--flushbufs", &device.display().to_string()], time) {
@@ -122,24 +122,24 @@ fn settle(folder: &Path, record: &Record, device: &Path, time: Duration) -> Resu
 }
 
 /// Fails all requests, which unblocks their callers, and removes the device once it is unused.
-pub(super) fn remove_by_force(folder: &Path, record: &Record) -> Result<(), MapError> {
-    note_whole(folder, record, false);
+pub(super) fn remove_by_force(record: &Record) -> Result<(), MapError> {
+    note_whole(record, false);
     // First the supervisor, which would connect the device again.
-    supervisor::stop(folder)?;
-    let before = any(folder, record)?;
-    attacher(folder, record)?.abort(&record.attachment())?;
+    supervisor::stop(&record.folder)?;
+    let before = any(record)?;
+    attacher(record)?.abort(&record.attachment())?;
     if let Some(device) = before.filter(|_| !record.kernel) {
         // A link's private mount namespace disappears a moment after the link exits.
         poll(GLANCE_TIME, || {
-            (has_mount(folder) || matches!(any(folder, record), Ok(None))).then_some(())
+            (has_mount(&record.folder) || matches!(any(record), Ok(None))).then_some(())
         });
         disks::remove_nameless_loop(&device)?;
     }
-    if let Some(device) = any(folder, record)? {
-        refuse_used(record, &device, || user_or_claim(folder, &device))
+    if let Some(device) = any(record)? {
+        refuse_used(record, &device, || user_or_claim(&record.folder, &device))
             .map_err(|used| MapError::Dead(used.into()))?;
     }
-    detach(folder, record)
+    detach(record)
 }
 
 fn has_mount(folder: &Path) -> bool {
@@ -148,16 +148,16 @@ fn has_mount(folder: &Path) -> bool {
 
 /// Records whether a complete device is still complete. A failure is only a warning: an unwritable
 /// local disk must not lock other hosts out of the volume.
-fn note_whole(folder: &Path, record: &Record, whole: bool) {
+fn note_whole(record: &Record, whole: bool) {
     if record.whole
-        && let Err(error) = (Record { whole, ..record.clone() }).write(folder)
+        && let Err(error) = (Record { whole, ..record.clone() }).write()
     {
         warn(&error);
     }
 }
 
-fn detach(folder: &Path, record: &Record) -> Result<(), MapError> {
-    let (attacher, attachment) = (attacher(folder, record)?, record.attachment());
+fn detach(record: &Record) -> Result<(), MapError> {
+    let (attacher, attachment) = (attacher(record)?, record.attachment());
     match attacher.detach(&attachment) {
         // Only files are left.
         Err(error @ HostError::File { .. }) if attacher.state(&attachment)? == State::None => {

@@ -15,10 +15,9 @@ use tonic::Code;
 use super::MapError;
 use super::record::Record;
 use crate::address::Address;
-use crate::cluster::leases::{end_leases, take_lease};
 use crate::cluster::{Asking, Cluster, ClusterError};
 use crate::host::HostError;
-use crate::nbd::{self, ConnectError};
+use crate::nbd::{Client, ConnectError};
 use crate::servers;
 
 fn host_name() -> String {
@@ -72,7 +71,7 @@ pub(super) async fn take(asking: &Asking, record: &Record) -> Result<u64, Cluste
         ..Default::default()
     };
     loop {
-        match take_lease(asking, request.clone()).await {
+        match asking.take_lease(request.clone()).await {
             Err(error) if error.is(Code::Aborted) && asking.pause().await => {}
             taken => {
                 return Ok(taken?.0.lease.ok_or(ClusterError::AnswerIncomplete("lease"))?.epoch);
@@ -106,7 +105,6 @@ async fn has_a_say(
 /// `others`. Checks each endpoint separately: a node of another cluster would report that there is
 /// nothing to release.
 pub(super) async fn give_back(
-    folder: &Path,
     record: &Record,
     others: &[String],
     own: Option<Arc<Certificates>>,
@@ -127,7 +125,7 @@ pub(super) async fn give_back(
     while let Some(answer) = asked.join_next().await {
         match answer.map_err(HostError::unexpected)? {
             (Ok(true), asking, _) => {
-                match end_leases(&asking, &record.volume_id, &record.holder).await {
+                match asking.end_leases(&record.volume_id, &record.holder).await {
                     Ok(_) => return Ok(()),
                     Err(error) => why = error,
                 }
@@ -138,7 +136,9 @@ pub(super) async fn give_back(
     }
     let volume = record.volume.clone();
     Err(match foreign {
-        Some(endpoint) => MapError::OtherCluster { volume, endpoint, folder: folder.to_owned() },
+        Some(endpoint) => {
+            MapError::OtherCluster { volume, endpoint, folder: record.folder.clone() }
+        }
         None => MapError::LeaseStays { volume, why: why.into() },
     })
 }
@@ -163,9 +163,10 @@ pub(super) async fn addresses(
 pub(super) async fn reached(record: &Record, own: Option<&Arc<Certificates>>) -> usize {
     let all = record.attachment().addresses.into_iter();
     let ask = |address| {
-        let (name, id, own) = (record.volume.clone(), record.volume_id.clone(), own.cloned());
+        let (export, volume_id) = (record.volume.clone(), Some(record.volume_id.clone()));
+        let client = Client { own: own.cloned(), export, volume_id };
         async move {
-            match nbd::identify(own.as_deref(), &address, &name, &id).await {
+            match client.identify(&address).await {
                 // A server that refuses may not know a new volume yet.
                 Ok(()) | Err(ConnectError::Refused { .. }) => true,
                 Err(error @ ConnectError::OtherVolume { .. }) => {

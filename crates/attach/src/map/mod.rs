@@ -7,7 +7,6 @@
 //! `docs/guide/plain-host.md` is the page for users.
 
 mod device;
-mod error;
 mod lease;
 mod record;
 mod supervisor;
@@ -18,20 +17,111 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::v1 as api;
-use ballast_secure::{Certificates, Role};
+use ballast_api::{EndpointError, v1 as api};
+use ballast_secure::{CertificateError, Certificates, Role};
+use thiserror::Error;
 
 use crate::address::Address;
 use crate::cluster::{Asking, Cluster, ClusterError};
 use crate::host::{HostError, mounts, wait_for};
 use crate::protocols::Nbd;
 use crate::{link, names};
-pub use error::MapError;
 use record::Locked;
 pub use record::Record;
 
 /// Timeout for queries that a command can do without. A node waits a second for a silent peer.
 const ASIDE_TIME: Duration = Duration::from_secs(4);
+
+#[derive(Debug, Error)]
+pub enum MapError {
+    #[error("mapped volumes are block devices of the host, and need root: run it with sudo")]
+    NotRoot,
+    #[error(
+        "this kernel's NBD client is not loaded ({0}): install the kernel's modules and run \
+         `modprobe nbd`; for development, --nbd fuse does without"
+    )]
+    NoModule(HostError),
+    #[error(
+        "this host has no /dev/fuse, the substitute for the kernel's NBD client: run \
+         `modprobe nbd` and use --nbd kernel, or run `modprobe fuse`"
+    )]
+    NoFuse,
+    #[error("there is no volume {0:?}: see `ballastctl volume list`")]
+    NoVolume(String),
+    #[error(
+        "volume {volume:?} is leased to {holder:?}: unmap it there, or end the pod that uses it; if \
+         that host is gone, run `ballastctl volume detach {volume} --host {holder}`"
+    )]
+    Leased { volume: String, holder: String },
+    #[error(
+        "host {host} has no lease of a volume {volume:?} that allows this, and its certificate takes \
+         none: have an administrator run `ballastctl volume attach {volume} --host {host}`"
+    )]
+    NotGiven { volume: String, host: String },
+    #[error("volume {volume:?} is mapped {how}: run `ballastctl volume unmap {volume}` first")]
+    Differs { volume: String, how: &'static str },
+    #[error("another ballastctl maps or unmaps volume {0:?}: try again when it has ended")]
+    Busy(String),
+    #[error(
+        "volume {volume:?} got no device ({why}): see `ballastctl status`; if the nodes serve NBD \
+         elsewhere, give --nbd-address"
+    )]
+    NotAttached { volume: String, why: String },
+    #[error(
+        "{} of volume {volume:?} is in use ({user}): unmount or close it, then try again",
+        .device.display()
+    )]
+    InUse { volume: String, device: PathBuf, user: String },
+    #[error("the device does not work any more, and can't be removed yet: {0}")]
+    Dead(Box<MapError>),
+    #[error(
+        "what was written to volume {0:?} has not reached a node yet: see `ballastctl status` and \
+         try again, or discard it with `ballastctl volume unmap {0} --force`"
+    )]
+    Unwritten(String),
+    #[error(
+        "volume {volume:?} has no device here, but its lease was not given back ({why}): run \
+         `ballastctl volume unmap {volume}` when the cluster answers"
+    )]
+    LeaseStays { volume: String, why: Box<ClusterError> },
+    #[error(
+        "volume {volume:?} has no device here, but its lease was not given back ({endpoint} is of \
+         another cluster): run `ballastctl volume unmap {volume}` with an --endpoint of its own \
+         cluster; if that is gone for good, remove {folder:?}"
+    )]
+    OtherCluster { volume: String, endpoint: String, folder: PathBuf },
+    #[error(
+        "{what:?} is neither a volume's name nor the device of a mapping: see `ballastctl volume \
+         mapped`{}",
+        by_name(.without_device)
+    )]
+    NoMapping { what: String, without_device: Vec<String> },
+    #[error("{why}; the cleanup failed too: {left}")]
+    NotUndone { why: Box<MapError>, left: Box<MapError> },
+    #[error(
+        "{0:?} is not the record of a mapping ({1}): use the ballastctl that wrote it, or remove it \
+         and see `ballastctl lease list`"
+    )]
+    Record(PathBuf, #[source] serde_json::Error),
+    #[error(transparent)]
+    Endpoint(#[from] EndpointError),
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    Host(#[from] HostError),
+}
+
+fn by_name(volumes: &[String]) -> String {
+    match volumes {
+        [] => String::new(),
+        _ => format!(
+            "; unmap by name what has no device and may hold a lease: {}",
+            volumes.join(", ")
+        ),
+    }
+}
 
 /// Runs this process as a supervisor or a link, if it was started as one. A program that maps calls
 /// this before all else.
@@ -56,7 +146,6 @@ pub struct Wanted<'a> {
     pub volume: &'a str,
     /// For reading only, beside other readers.
     pub read_only: bool,
-    /// How it becomes a device.
     pub nbd: Nbd,
     /// NBD addresses; if empty, the cluster supplies them.
     pub addresses: &'a [Address],
@@ -86,7 +175,6 @@ pub struct Mapping {
     pub condition: Condition,
 }
 
-/// The result of [`Mappings::map`].
 #[derive(Debug)]
 pub struct Made {
     pub mapping: Mapping,
@@ -158,7 +246,7 @@ impl Mappings {
         };
         let lacks_spare =
             lease::reached(&record, self.own.as_ref()).await < 2 && replicas.len() > 1;
-        Ok(Made { mapping: describe(folder, record)?, lacks_spare })
+        Ok(Made { mapping: describe(record)?, lacks_spare })
     }
 
     /// Resumes an existing mapping, or removes the remains of a broken one.
@@ -171,15 +259,14 @@ impl Mappings {
     ) -> Result<Option<Record>, MapError> {
         let Some(mut record) = Record::read(folder)? else { return Ok(None) };
         let differs = |how| Err(MapError::Differs { volume: volume.name.clone(), how });
-        let device = match device::working(folder, &record)? {
+        let device = match device::working(&record)? {
             Some(_) if record.volume_id != volume.id => {
                 return differs("from another cluster, or from before it was deleted");
             }
             Some(device) if lease::is_in_force(&record, volume) => device,
             _ => {
-                device::remove(folder, &record, self.time)
-                    .map_err(|why| MapError::Dead(why.into()))?;
-                self.end_lease(folder, &record, endpoints).await?;
+                device::remove(&record, self.time).map_err(|why| MapError::Dead(why.into()))?;
+                self.end_lease(&record, endpoints).await?;
                 return Ok(None);
             }
         };
@@ -196,16 +283,16 @@ impl Mappings {
         }
         if has_other_certificate {
             record.tls_dir = self.tls_dir();
-            record.write(folder)?;
+            record.write()?;
         }
         if has_other_certificate || !supervisor::runs(folder) {
             // A stopped supervisor may resume, and two would break each other's connections.
             supervisor::end(folder)?;
-            supervisor::start(folder, &record.volume)?;
+            supervisor::start(&record)?;
         }
         if record.size_bytes < volume.size_bytes {
             record.size_bytes = volume.size_bytes;
-            record.write(folder)?;
+            record.write()?;
         }
         let grown = || device::size(&device).filter(|size| *size >= volume.size_bytes);
         wait_for(format!("the growth of {}", device.display()), self.time, grown)?;
@@ -231,6 +318,7 @@ impl Mappings {
             given => given.to_vec(),
         };
         let mut record = Record {
+            folder: folder.to_owned(),
             volume: volume.name,
             volume_id: volume.id,
             cluster_id: Some(asking.anew(self.time).status().await?.cluster_id),
@@ -246,12 +334,12 @@ impl Mappings {
             socket: wanted.socket.map(Address::to_string),
             whole: false,
         };
-        let Err(why) = bring(folder, &asking.anew(self.time), &mut record).await else {
+        let Err(why) = bring(&asking.anew(self.time), &mut record).await else {
             return Ok(record);
         };
         let undone = async {
-            device::remove_by_force(folder, &record)?;
-            self.end_lease(folder, &record, &[]).await
+            device::remove_by_force(&record)?;
+            self.end_lease(&record, &[]).await
         };
         Err(match undone.await {
             Ok(()) => why,
@@ -275,10 +363,10 @@ impl Mappings {
         let locked = Locked::new(&self.state, &name, self.time)?;
         let Some(record) = Record::read(&locked.folder)? else { return Ok(false) };
         match force {
-            true => device::remove_by_force(&locked.folder, &record)?,
-            false => device::remove(&locked.folder, &record, self.time)?,
+            true => device::remove_by_force(&record)?,
+            false => device::remove(&record, self.time)?,
         }
-        self.end_lease(&locked.folder, &record, endpoints).await?;
+        self.end_lease(&record, endpoints).await?;
         Ok(true)
     }
 
@@ -288,12 +376,12 @@ impl Mappings {
         }
         let all = record::all(&self.state)?;
         if names::is_volume_id(what) {
-            let mut records = all.into_iter().map(|(_, record)| record);
-            return Ok(records.find(|record| record.volume_id == what).map(|record| record.volume));
+            let found = all.into_iter().find(|record| record.volume_id == what);
+            return Ok(found.map(|record| record.volume));
         }
         let (wanted, mut without_device) = (mounts::resolve(Path::new(what)), Vec::new());
-        for (folder, record) in all {
-            match device::any(&folder, &record)? {
+        for record in all {
+            match device::any(&record)? {
                 Some(device) if device == wanted => return Ok(Some(record.volume)),
                 Some(_) => {}
                 None => without_device.push(record.volume),
@@ -303,23 +391,18 @@ impl Mappings {
     }
 
     /// Releases the lease of a mapping that has no device any more, and deletes its record.
-    async fn end_lease(
-        &self,
-        folder: &Path,
-        record: &Record,
-        endpoints: &[String],
-    ) -> Result<(), MapError> {
-        lease::give_back(folder, record, endpoints, self.own.clone(), self.time).await?;
+    async fn end_lease(&self, record: &Record, endpoints: &[String]) -> Result<(), MapError> {
+        lease::give_back(record, endpoints, self.own.clone(), self.time).await?;
         // The lease is released. A leftover record is listed as down; the next command removes it.
-        Record::remove(folder).unwrap_or_else(|error| warn(&error));
+        record.remove().unwrap_or_else(|error| warn(&error));
         Ok(())
     }
 
     /// All mappings, sorted by name. Uses local state alone if the cluster does not answer soon.
     pub async fn list(&self) -> Result<Vec<Mapping>, MapError> {
         let (mut all, mut silent) = (Vec::new(), Vec::new());
-        for (folder, record) in record::all(&self.state)? {
-            let mut mapping = describe(&folder, record.clone())?;
+        for record in record::all(&self.state)? {
+            let mut mapping = describe(record.clone())?;
             if mapping.condition != Condition::Down
                 && !silent.contains(&record.endpoints)
                 && let Ok(cluster) = record.cluster().inspect_err(warn)
@@ -341,25 +424,25 @@ impl Mappings {
     }
 }
 
-async fn bring(folder: &Path, asking: &Asking, record: &mut Record) -> Result<(), MapError> {
-    record.write(folder)?;
+async fn bring(asking: &Asking, record: &mut Record) -> Result<(), MapError> {
+    record.write()?;
     if record.given_to.is_none() {
         record.epoch = lease::take(asking, record).await?;
-        record.write(folder)?;
+        record.write()?;
     }
-    supervisor::start(folder, &record.volume)?;
-    Record { whole: true, ..record.clone() }.write(folder)?;
+    supervisor::start(record)?;
+    Record { whole: true, ..record.clone() }.write()?;
     record.whole = true;
     Ok(())
 }
 
-fn describe(folder: &Path, record: Record) -> Result<Mapping, HostError> {
-    let condition = match device::working(folder, &record)? {
+fn describe(record: Record) -> Result<Mapping, HostError> {
+    let condition = match device::working(&record)? {
         None => Condition::Down,
-        Some(_) if !supervisor::runs(folder) => Condition::NoSupervisor,
+        Some(_) if !supervisor::runs(&record.folder) => Condition::NoSupervisor,
         Some(_) => Condition::Mapped,
     };
-    let device = device::any(folder, &record)?;
+    let device = device::any(&record)?;
     let size_bytes = device.as_deref().and_then(device::size);
     Ok(Mapping { record, device, size_bytes, condition })
 }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{MapError, warn};
 use crate::address::Address;
-use crate::attacher::Attachment;
+use crate::attacher::{Attachment, Protocol};
 use crate::cluster::Cluster;
 use crate::host::{HostError, files, poll};
 use crate::names::export_name;
@@ -25,6 +25,9 @@ const RECORD: &str = "mapping.json";
 /// A mapping's record. Other versions read it: fields may be added, never changed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Record {
+    /// Where the record lies.
+    #[serde(skip)]
+    pub(super) folder: PathBuf,
     pub volume: String,
     pub volume_id: String,
     /// `None` in records from older versions.
@@ -53,23 +56,24 @@ pub struct Record {
 impl Record {
     pub(super) fn read(folder: &Path) -> Result<Option<Record>, MapError> {
         let path = folder.join(RECORD);
-        match fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|why| MapError::Record(path, why)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(HostError::file(&path, "read")(error).into()),
-        }
+        let bytes = match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            bytes => bytes.map_err(HostError::file(&path, "read"))?,
+        };
+        let stored: Option<Record> =
+            serde_json::from_slice(&bytes).map_err(|why| MapError::Record(path, why))?;
+        Ok(stored.map(|record| Record { folder: folder.to_owned(), ..record }))
     }
 
-    pub(super) fn write(&self, folder: &Path) -> Result<(), HostError> {
+    pub(super) fn write(&self) -> Result<(), HostError> {
         let bytes = serde_json::to_vec_pretty(self).expect("keys are strings");
-        files::write_atomically(&folder.join(RECORD), &bytes)
+        files::write_atomically(&self.folder.join(RECORD), &bytes)
     }
 
-    pub(super) fn remove(folder: &Path) -> Result<(), HostError> {
-        files::remove(&folder.join(RECORD))
+    pub(super) fn remove(&self) -> Result<(), HostError> {
+        files::remove(&self.folder.join(RECORD))
     }
 
-    /// The host that the lease names.
     pub fn lease_host(&self) -> &str {
         self.given_to.as_deref().unwrap_or(&self.holder)
     }
@@ -86,6 +90,8 @@ impl Record {
         Attachment {
             owner: self.holder.clone(),
             volume_id: self.volume_id.clone(),
+            epoch: self.epoch,
+            protocol: Protocol::Nbd,
             export: export_name(&self.volume, self.read_only, self.epoch),
             addresses: self.addresses.iter().filter_map(|text| Address::parse(text).ok()).collect(),
             read_only: self.read_only,
@@ -93,24 +99,16 @@ impl Record {
     }
 }
 
-/// All mappings with their folders, sorted by name. Skips unreadable records with a warning.
-pub(super) fn all(state: &Path) -> Result<Vec<(PathBuf, Record)>, HostError> {
-    let read = |folder: PathBuf| {
-        let record = Record::read(&folder).inspect_err(warn).ok()??;
-        Some((folder, record))
-    };
-    Ok(folders(state)?.into_iter().filter_map(read).collect())
-}
-
-fn folders(state: &Path) -> Result<Vec<PathBuf>, HostError> {
+/// All mappings, sorted by name. Skips unreadable records with a warning.
+pub(super) fn all(state: &Path) -> Result<Vec<Record>, HostError> {
     let entries = match fs::read_dir(state) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(HostError::file(state, "read"))?,
     };
-    let mut all: Vec<_> =
+    let mut folders: Vec<_> =
         entries.flatten().map(|entry| entry.path()).filter(|path| path.is_dir()).collect();
-    all.sort();
-    Ok(all)
+    folders.sort();
+    Ok(folders.iter().filter_map(|folder| Record::read(folder).inspect_err(warn).ok()?).collect())
 }
 
 /// A volume's folder, locked for one command. Removed on drop if it is empty.

@@ -4,11 +4,12 @@
 //! It is never on the write path. Without it the device keeps working, but the kernel's client
 //! can't fail over to another server.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
+use std::sync::Arc;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -49,7 +50,7 @@ pub(super) fn runs(folder: &Path) -> bool {
 }
 
 /// Starts a supervisor and waits for its status line. Every step before that line has a timeout.
-pub(super) fn start(folder: &Path, volume: &str) -> Result<(), MapError> {
+pub(super) fn start(Record { folder, volume, .. }: &Record) -> Result<(), MapError> {
     let (program, path) = (program()?, folder.join(LOG));
     let log = File::options().create(true).append(true).open(&path);
     // The device matters more than its log.
@@ -92,7 +93,7 @@ pub(super) fn stop(folder: &Path) -> Result<(), HostError> {
 pub(super) fn main(folder: &Path) -> ExitCode {
     leave_caller();
     logging::start("info");
-    if let Err(error) = run(folder.to_owned()) {
+    if let Err(error) = run(folder) {
         tracing::error!(%error, "cannot attach the volume");
         say(&error.to_string());
     }
@@ -104,9 +105,7 @@ pub(super) fn main(folder: &Path) -> ExitCode {
 fn leave_caller() {
     // Fails only for a process group leader, which is already independent of its caller.
     let _ = nix::unistd::setsid();
-    let open = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    let open: Vec<RawFd> =
-        open.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    let open: Vec<RawFd> = files::names_in("/proc/self/fd").flat_map(|name| name.parse()).collect();
     for inherited in open.into_iter().filter(|descriptor| *descriptor > 2) {
         // One descriptor belonged to the directory listing and is already closed.
         let _ = nix::unistd::close(inherited);
@@ -118,9 +117,9 @@ fn say(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-fn run(folder: PathBuf) -> Result<(), MapError> {
+fn run(folder: &Path) -> Result<(), MapError> {
     let missing = || HostError::Unexpected(format!("{} holds no mapping", folder.display()));
-    let record = Record::read(&folder)?.ok_or_else(missing)?;
+    let record = Record::read(folder)?.ok_or_else(missing)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(HostError::unexpected)?;
     runtime.block_on(async {
@@ -129,25 +128,20 @@ fn run(folder: PathBuf) -> Result<(), MapError> {
         let is_deleted = Cluster::new(&record.endpoints, own.clone())?.is_deleted();
         let reach = Reach { socket: record.socket.as_deref().and_then(Address::parse_server), own };
         let ended =
-            tokio::task::spawn_blocking(move || supervise(&folder, &record, reach, is_deleted))
-                .await;
+            tokio::task::spawn_blocking(move || supervise(&record, reach, is_deleted)).await;
         ended.map_err(HostError::unexpected)?
     })
 }
 
-fn supervise(
-    folder: &Path,
-    record: &Record,
-    reach: Reach,
-    is_deleted: IsDeleted,
-) -> Result<(), MapError> {
-    let attacher: Box<dyn Attacher> = match record.kernel {
-        true => Box::new(KernelAttacher::new(&record.holder, folder, None, reach, is_deleted)?),
-        false => Box::new(FuseAttacher::new(folder, &program()?, reach)),
+fn supervise(record: &Record, reach: Reach, is_deleted: IsDeleted) -> Result<(), MapError> {
+    let folder = &record.folder;
+    let attacher: Arc<dyn Attacher> = match record.kernel {
+        true => KernelAttacher::new(&record.holder, folder, None, reach, is_deleted)?,
+        false => Arc::new(FuseAttacher::new(folder, &program()?, reach)),
     };
     let attachment = record.attachment();
     // `attach` replaces an unresponsive device, so skip it for a device that may be mounted.
-    let device = match device::working(folder, record)? {
+    let device = match device::working(record)? {
         Some(device) => device,
         None if record.whole => {
             return Err(HostError::Unexpected("the device has just disappeared".to_owned()).into());

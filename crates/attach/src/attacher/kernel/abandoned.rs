@@ -11,10 +11,9 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::sync::{Arc, Mutex};
 
-use super::super::Attachment;
-use super::disconnect;
 use super::record::{Record, Records};
 use super::sysfs::{self, path_of};
+use super::{Device, disconnect_of};
 use crate::host::{HostError, locked, within};
 use crate::limits::ANSWER_TIME;
 
@@ -81,14 +80,9 @@ impl Abandoned {
 
     /// Abandons a device: pending and future requests fail. Leaves the device alone if it has been
     /// reused or is being detached.
-    pub(super) fn add(
-        &self,
-        records: &Records,
-        attachment: &Attachment,
-        index: u32,
-    ) -> Result<(), HostError> {
-        let (volume_id, backend) = (&attachment.volume_id, sysfs::backend(attachment));
-        let is_its_own = || sysfs::backend_of(index).as_ref() == Some(&backend);
+    pub(super) fn add(&self, records: &Records, device: &Device) -> Result<(), HostError> {
+        let &Device { index, ref backend, ref volume_id, .. } = device;
+        let is_its_own = || sysfs::backend_of(index).as_ref() == Some(backend);
         if !is_its_own() {
             return Ok(());
         }
@@ -102,7 +96,7 @@ impl Abandoned {
             );
         }
         if is_its_own() {
-            disconnect_of(&backend, index)?;
+            disconnect_of(backend, index)?;
             locked(&self.0).insert(volume_id.to_owned(), pin.ok());
         }
         Ok(())
@@ -111,14 +105,6 @@ impl Abandoned {
     /// Unpins a volume's device, which must no longer be in use.
     pub(super) fn unpin(&self, volume_id: &str) {
         drop(locked(&self.0).remove(volume_id));
-    }
-}
-
-/// Disconnects a device, unless it has a different backend by now.
-pub(super) fn disconnect_of(backend: &str, index: u32) -> Result<(), HostError> {
-    match sysfs::backend_of(index) {
-        Some(now) if now == backend => disconnect(index),
-        _ => Ok(()),
     }
 }
 

@@ -15,10 +15,9 @@ use nix::sys::socket::{
     AddressFamily, SockaddrLike, SockaddrStorage, getsockname, setsockopt, sockopt,
 };
 
-use super::super::Attachment;
 use super::sockets::{attributes, is_lost};
-use super::sysfs::{backend, of_volume, ours, path_of};
-use super::{Shared, Streams, TIMEOUT, number, reconfigure, time_out};
+use super::sysfs::path_of;
+use super::{Device, KernelAttacher, Streams, TIMEOUT, number};
 use crate::host::disks::can_be_read;
 use crate::host::{HostError, poll};
 use crate::limits::{DEVICE_TIME, NOTICE_TIME, SOCKET_BUFFER_BYTES};
@@ -39,14 +38,18 @@ pub(super) fn enlarge(socket: BorrowedFd<'_>) -> nix::Result<()> {
 }
 
 /// Whether the kernel uses a socket that it was offered after its previous one was ended.
-pub(super) fn is_used(index: u32, backend: &str, socket: BorrowedFd<'_>) -> bool {
-    !is_lost(&socket) && has_connection(index, backend, Vec::new()).unwrap_or(false)
+pub(super) fn is_used(device: &Device, socket: BorrowedFd<'_>) -> bool {
+    !is_lost(&socket) && is_connected(device)
+}
+
+pub(super) fn is_connected(device: &Device) -> bool {
+    has_connection(device, Vec::new()).unwrap_or(false)
 }
 
 /// Whether the kernel turns down another socket for a device. Also sets the attributes in `with`.
-fn has_connection(index: u32, backend: &str, with: Vec<u8>) -> io::Result<bool> {
+fn has_connection(device: &Device, with: Vec<u8>) -> io::Result<bool> {
     let is_kept = is_kept_by(|socket| {
-        reconfigure(index, backend, [with, attributes([socket])].concat())?;
+        device.reconfigure([with, attributes([socket])].concat())?;
         Ok(())
     });
     Ok(!is_kept?)
@@ -76,14 +79,7 @@ fn closed() -> io::Result<OwnedFd> {
     Ok(UnixStream::pair()?.0.into())
 }
 
-impl Shared {
-    /// Whether a device still has the connection that an earlier process gave it.
-    pub(super) fn has_inherited(&self, index: u32) -> bool {
-        let Some((volume_id, export)) = ours(&self.owner, index) else { return false };
-        let backend = of_volume(&self.owner, &volume_id) + &export;
-        has_connection(index, &backend, Vec::new()).unwrap_or(false)
-    }
-
+impl KernelAttacher {
     /// Has the kernel drop a connection that an earlier process gave it, and returns false if the
     /// connection works after all. Leaves the device's timeout on.
     ///
@@ -92,13 +88,12 @@ impl Shared {
     pub(super) fn drop_inherited(
         &self,
         streams: &mut Streams,
-        index: u32,
-        attachment: &Attachment,
+        device: &Device,
     ) -> Result<bool, HostError> {
-        let mut read = None;
+        let (index, mut read) = (device.index, None);
         let dropped = poll(DEVICE_TIME, || {
-            match has_connection(index, &backend(attachment), number(TIMEOUT, DROP_SECONDS)) {
-                Ok(true) if !self.records.has_ended(&attachment.volume_id) => {}
+            match has_connection(device, number(TIMEOUT, DROP_SECONDS)) {
+                Ok(true) if !self.records.has_ended(&device.volume_id) => {}
                 Ok(_) => return Some(Ok(true)),
                 Err(error) => return Some(Err(error)),
             }
@@ -109,7 +104,7 @@ impl Shared {
             let answered = read.take_if(|read| read.is_finished())?.join().unwrap_or(false);
             answered.then_some(Ok(false))
         });
-        time_out(index, &backend(attachment), true);
+        device.time_out(true);
         match dropped {
             Some(Ok(true)) => streams.push(closed().map_err(HostError::unexpected)?),
             Some(Ok(false)) => return Ok(false),

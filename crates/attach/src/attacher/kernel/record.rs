@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Mutex;
 
-use crate::address::{Address, parse_addresses};
+use crate::address::{Address, join_addresses, parse_addresses};
 use crate::host::{HostError, files, locked};
 use crate::names::is_volume_id;
 
@@ -63,9 +63,7 @@ impl Records {
 
     /// The ids of the volumes that have a record on disk.
     pub(super) fn volumes(&self) -> Vec<String> {
-        let entries = std::fs::read_dir(&self.folder).into_iter().flatten().flatten();
-        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-        names.filter(|name| is_volume_id(name)).collect()
+        files::names_in(&self.folder).filter(|name| is_volume_id(name)).collect()
     }
 
     /// A volume's record; empty if it has none.
@@ -128,7 +126,6 @@ impl Records {
         locked(&self.ended).insert(volume_id.to_owned());
     }
 
-    /// Whether the volume is being detached.
     pub(super) fn has_ended(&self, volume_id: &str) -> bool {
         locked(&self.ended).contains(volume_id)
     }
@@ -145,13 +142,13 @@ impl Records {
 
 impl Record {
     fn text(&self) -> String {
-        let addresses: Vec<&str> = self.addresses.iter().map(Address::as_str).collect();
+        let addresses = join_addresses(&self.addresses);
         let server = self.server.as_ref().map_or("", Address::as_str);
         let ends: Vec<String> = self.ends.iter().map(Ends::text).collect();
         let abandoned = self.abandoned.as_ref().map(|(index, boot)| format!("{index} {boot}"));
         let abandoned = abandoned.unwrap_or_default();
         let tls = if self.needs_tls { "tls\n" } else { "" };
-        format!("{}\n{}\n{server}\n{abandoned}\n{tls}", addresses.join(","), ends.join(","))
+        format!("{addresses}\n{}\n{server}\n{abandoned}\n{tls}", ends.join(","))
     }
 
     fn parse(text: &str) -> Record {
@@ -199,7 +196,8 @@ mod tests {
 
     #[test]
     fn a_disk_that_takes_no_writes_stops_no_repair() {
-        let folder = std::env::temp_dir().join(format!("ballast-record-{}", std::process::id()));
+        let state = tempfile::tempdir().unwrap();
+        let folder = state.path().join("missing");
         let records = Records::new(folder.clone());
         let record = Record { ends: vec![Ends::parse("127.0.0.1:4000")], ..Record::default() };
         records.begin("v", &record).expect_err("a new device needs its file");
@@ -207,9 +205,7 @@ mod tests {
         assert_eq!(records.read("v"), record);
         files::make_folder(&folder).unwrap();
         records.catch_up();
-        let after_restart = Records::new(folder.clone()).read("v");
-        std::fs::remove_dir_all(folder).unwrap();
-        assert_eq!(after_restart, record);
+        assert_eq!(Records::new(folder).read("v"), record, "after a restart");
         records.end("v");
         records.write("v", &record).expect_err("the device is being detached");
     }

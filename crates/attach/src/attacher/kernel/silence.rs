@@ -12,8 +12,8 @@ use std::time::Instant;
 
 use super::crew::at_once;
 use super::record::{Ends, Record};
-use super::sysfs::{self, ours, path_of, queues};
-use super::{Shared, Streams, local, sockets};
+use super::sysfs::{self, queues};
+use super::{Device, KernelAttacher, Streams, local, sockets};
 use crate::address::Address;
 use crate::host::disks::can_be_read;
 use crate::host::{HostError, tools};
@@ -37,13 +37,17 @@ impl Silences {
     }
 
     /// Returns those of `devices` whose server may be dead.
-    pub(super) fn among(&mut self, shared: &Shared, devices: &BTreeMap<u32, String>) -> Vec<u32> {
+    pub(super) fn among(
+        &mut self,
+        attacher: &KernelAttacher,
+        devices: &BTreeMap<u32, String>,
+    ) -> Vec<u32> {
         let completed = |index: &u32| (*index, sysfs::completed_beside_others(*index));
         let mut silent = self.waiting(devices.keys().map(completed), Instant::now());
         if self.greeted.elapsed() >= GREETING_TIME {
             self.greeted = Instant::now();
             let of_silent = |(server, its)| if sockets::greets(&server) { Vec::new() } else { its };
-            let servers = shared.by_server(devices.keys());
+            let servers = attacher.by_server(devices.keys());
             silent.extend(at_once(REPAIRS_AT_ONCE, servers, of_silent).concat());
         }
         silent
@@ -72,12 +76,12 @@ impl Silences {
     }
 }
 
-impl Shared {
+impl KernelAttacher {
     fn by_server<'a>(&self, devices: impl Iterator<Item = &'a u32>) -> BTreeMap<Address, Vec<u32>> {
         let mut servers = BTreeMap::<_, Vec<u32>>::new();
         for index in devices {
-            let server = ours(&self.owner, *index)
-                .and_then(|(volume_id, _)| self.records.read(&volume_id).server);
+            let device = Device::owned_by(&self.owner, *index);
+            let server = device.and_then(|device| self.records.read(&device.volume_id).server);
             server.into_iter().for_each(|server| servers.entry(server).or_default().push(*index));
         }
         servers
@@ -85,19 +89,19 @@ impl Shared {
 
     /// Whether a device's server is dead, or can't reach the volume: it does not open the export
     /// any more.
-    pub(super) fn has_no_server(&self, volume_id: &str, export: &str) -> bool {
-        let Some(server) = self.records.read(volume_id).server else { return false };
+    pub(super) fn has_no_server(&self, device: &Device) -> bool {
+        let Some(server) = self.records.read(&device.volume_id).server else { return false };
         if !sockets::greets(&server) {
             return true;
         }
-        let opened = sockets::size_at(self.own_of(volume_id), &server, export, volume_id);
+        let opened = sockets::size_at(&device.client(self.own_of(&device.volume_id)), &server);
         let Err(error) = opened else { return false };
-        tracing::info!(export, %error, "the device's server does not answer");
+        tracing::info!(export = device.export, %error, "the device's server does not answer");
         !error.is_closed_door()
     }
 
     /// Whether a device has a connection that does not work any more, or none.
-    pub(super) fn is_lost(&self, index: u32, volume_id: &str, streams: &Streams) -> bool {
+    pub(super) fn is_lost(&self, device: &Device, streams: &Streams) -> bool {
         if streams.iter().any(sockets::is_lost) {
             return true;
         }
@@ -107,14 +111,14 @@ impl Shared {
         }
         // The test read queues behind writes, so also check whether the connections still exist.
         let has_all = || {
-            let Record { server, ends, .. } = self.records.read(volume_id);
+            let Record { server, ends, .. } = self.records.read(&device.volume_id);
             if server.is_some_and(|server| server.socket().is_some()) {
-                return self.has_inherited(index);
+                return local::is_connected(device);
             }
             let there = ends.iter().filter(|ends| matches!(listed(ends), Ok(Some(_)))).count();
-            there >= usize::from(queues(index))
+            there >= usize::from(queues(device.index))
         };
-        !can_be_read(&path_of(index), 0, ANSWER_TIME) && !has_all()
+        !can_be_read(&device.path(), 0, ANSWER_TIME) && !has_all()
     }
 
     /// Whether the network path to a device's server is broken. The server itself may be alive.

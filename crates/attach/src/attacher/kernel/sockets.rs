@@ -9,20 +9,19 @@ use std::net::TcpStream;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-use ballast_secure::Certificates;
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, Shutdown, recv, setsockopt, shutdown, sockopt};
 use nix::sys::time::{TimeVal, TimeValLike};
 use tokio::io::AsyncWriteExt;
 
-use super::super::Attachment;
 use super::record::Ends;
 use super::silence::bytes_sent;
 use super::{SOCKET_FD, SOCKET_ITEM, SOCKETS, local};
 use crate::address::Address;
 use crate::host::HostError;
 use crate::host::netlink::{attribute, nested};
-use crate::nbd::{self, Command, ConnectError, Export, Meaning, Socket};
+use crate::names::{is_read_only, with_options};
+use crate::nbd::{self, Client, Command, ConnectError, Export, Meaning, Socket};
 use crate::route::Route;
 use crate::tls;
 
@@ -69,8 +68,7 @@ impl From<NotOpen> for HostError {
 /// Opens `connections` connections at the first server that accepts the export. Retries for `time`,
 /// but always tries each server once.
 pub(super) fn open(
-    own: Option<&Certificates>,
-    attachment: &Attachment,
+    client: &Client,
     route: &Route,
     connections: u16,
     time: Duration,
@@ -81,13 +79,11 @@ pub(super) fn open(
         let mut last = NotOpen::yet("no NBD address is known");
         let mut round = route.round();
         while let Some(address) = round.next() {
-            let names = names(attachment, connections).map_err(NotOpen::yet)?;
-            let opened = runtime.block_on(open_at(own, address, &names, &attachment.volume_id));
+            let names = names(&client.export, connections).map_err(NotOpen::yet)?;
+            let opened = runtime.block_on(open_at(client, address, &names));
             match opened.inspect_err(|error| round.failed(error)) {
                 Ok(opened) => return Ok(opened),
-                Err(error @ ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {
-                    return Err(NotOpen::LeaseOver(error));
-                }
+                Err(error) if error.is_lease_over() => return Err(NotOpen::LeaseOver(error)),
                 Err(error @ ConnectError::Refused { meaning: Meaning::NoVolume, .. }) => {
                     last = NotOpen::NoVolume(error);
                 }
@@ -113,15 +109,10 @@ fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
 
 /// Asks a server for the volume's current size in bytes. Uses a separate read-only connection,
 /// which does not disturb the device's connections.
-pub(super) fn size_at(
-    own: Option<&Certificates>,
-    address: &Address,
-    export: &str,
-    volume_id: &str,
-) -> Result<u64, ConnectError> {
+pub(super) fn size_at(client: &Client, address: &Address) -> Result<u64, ConnectError> {
     let good_bye = nbd::request(Command::Disconnect, 0, 0, 0);
     let size = async {
-        let mut opened = nbd::connect(own, address, &reading(export), Some(volume_id)).await?;
+        let mut opened = client.with_export(reading(&client.export)).connect(address).await?;
         // We have the size, so a failed disconnect does not matter.
         let _ = opened.stream.write_all(&good_bye).await;
         Ok(opened.size)
@@ -131,14 +122,10 @@ pub(super) fn size_at(
 
 /// Whether a server opens the export with TLS, and the kernel takes that connection. It is
 /// read-only and separate, like that of [`size_at`].
-pub(super) fn opens_with_tls(
-    own: &Certificates,
-    address: &Address,
-    export: &str,
-    volume_id: &str,
-) -> bool {
+pub(super) fn opens_with_tls(client: &Client, address: &Address) -> bool {
+    let export = client.export.as_str();
     let opens = async {
-        let opened = nbd::connect(Some(own), address, &reading(export), Some(volume_id)).await;
+        let opened = client.with_export(reading(export)).connect(address).await;
         let socket = tls::into_kernel(opened.ok()?.stream);
         let stays_plain =
             |error: &_| tracing::warn!(export, %error, "the device stays without TLS");
@@ -165,21 +152,20 @@ fn reading(export: &str) -> String {
 }
 
 async fn open_at(
-    own: Option<&Certificates>,
+    client: &Client,
     address: &Address,
     names: &[String],
-    volume_id: &str,
 ) -> Result<Opened, ConnectError> {
     let (mut exports, failed) = (Vec::new(), |error| ConnectError::Io(address.clone(), error));
     for name in names {
         let Export { stream, size, flags, sent, .. } =
-            nbd::connect_holding(own, address, name, Some(volume_id)).await?;
+            client.with_export(name.clone()).connect_holding(address).await?;
         let stream = tls::into_kernel(stream).map_err(failed)?;
         let export = Export { stream, address: address.clone(), size, flags, sent };
         limit(&export).map_err(|error| failed(error.into()))?;
         exports.push(export);
     }
-    Ok(Opened { exports, needs_tls: own.is_some() })
+    Ok(Opened { exports, needs_tls: client.own.is_some() })
 }
 
 /// Sets socket options, which also apply to the kernel's client. A server that restarts after a
@@ -197,16 +183,14 @@ fn limit(export: &Export<Box<dyn Socket>>) -> nix::Result<()> {
 }
 
 /// The export name for each connection. A session gets a fresh id on every call.
-fn names(attachment: &Attachment, connections: u16) -> std::io::Result<Vec<String>> {
-    let export = &attachment.export;
-    if connections <= 1 || attachment.read_only {
-        return Ok(vec![export.clone(); usize::from(connections.max(1))]);
+fn names(export: &str, connections: u16) -> std::io::Result<Vec<String>> {
+    if connections <= 1 || is_read_only(export) {
+        return Ok(vec![export.to_owned(); usize::from(connections.max(1))]);
     }
     let mut session = [0; 8];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut session)?;
     let session = u64::from_le_bytes(session);
-    let joint = if export.contains('@') { ',' } else { '@' };
-    let name = |conn| format!("{export}{joint}session={session:016x},lane={conn}");
+    let name = |conn| with_options(export, &format!("session={session:016x},lane={conn}"));
     Ok((0..connections).map(name).collect())
 }
 
@@ -216,7 +200,6 @@ impl Opened {
         self.exports.iter().map(|export| export.size).min().unwrap_or(0)
     }
 
-    /// The server that they lead to.
     pub(super) fn server(&self) -> Option<&Address> {
         self.exports.first().map(|export| &export.address)
     }
@@ -297,25 +280,20 @@ pub(super) fn is_lost(stream: &impl AsFd) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn attachment(export: &str, read_only: bool) -> Attachment {
-        let (volume_id, export) = ("v".to_owned(), export.to_owned());
-        Attachment { owner: String::new(), volume_id, export, addresses: Vec::new(), read_only }
-    }
+    use crate::nbd::tests::{client, serve};
 
     #[test]
     fn writers_get_a_fresh_session_and_readers_none() {
-        let names =
-            |export, read_only, count| names(&attachment(export, read_only), count).unwrap();
-        assert_eq!(names("db@lease=7", false, 1), ["db@lease=7"]);
-        assert_eq!(names("db@ro,lease=7", true, 2), ["db@ro,lease=7", "db@ro,lease=7"]);
-        let conns = names("db@lease=7", false, 3);
+        let names = |export, count| names(export, count).unwrap();
+        assert_eq!(names("db@lease=7", 1), ["db@lease=7"]);
+        assert_eq!(names("db@ro,lease=7", 2), ["db@ro,lease=7", "db@ro,lease=7"]);
+        let conns = names("db@lease=7", 3);
         let session = &conns[0]["db@lease=7,session=".len()..][..16];
         for (conn, name) in conns.iter().enumerate() {
             assert_eq!(name, &format!("db@lease=7,session={session},lane={conn}"));
         }
-        assert_ne!(names("db@lease=7", false, 3), conns);
-        assert!(names("db", false, 2)[1].starts_with("db@session="));
+        assert_ne!(names("db@lease=7", 3), conns);
+        assert!(names("db", 2)[1].starts_with("db@session="));
     }
 
     #[test]
@@ -323,23 +301,6 @@ mod tests {
         assert_eq!(reading("db@lease=7"), "db@ro,lease=7");
         assert_eq!(reading("db@ro,lease=7"), "db@ro,lease=7");
         assert_eq!(reading("db"), "db@ro");
-    }
-
-    /// Opens an export of size 0 for one client, which must ask with `INFO` and `GO`.
-    fn serve(mut stream: impl Read + std::io::Write) {
-        stream.write_all(b"NBDMAGICIHAVEOPT\0\x03").unwrap();
-        stream.read_exact(&mut [0; 4]).unwrap();
-        for _ in 0..2 {
-            let mut head = [0; 16];
-            stream.read_exact(&mut head).unwrap();
-            stream.read_exact(&mut vec![0; usize::from(head[15])]).unwrap();
-            for (kind, data) in [(3, &[0; 12][..]), (3, b"\0\x02v"), (1, b"")] {
-                stream.write_all(&0x0003_e889_0455_65a9_u64.to_be_bytes()).unwrap();
-                stream.write_all(&head[8..12]).unwrap();
-                stream.write_all(&[0, 0, 0, kind, 0, 0, 0, data.len() as u8]).unwrap();
-                stream.write_all(data).unwrap();
-            }
-        }
     }
 
     #[test]
@@ -350,22 +311,19 @@ mod tests {
         let address = Address::parse(&tcp.local_addr().unwrap().to_string()).unwrap();
         let route = Route::new(Some(&socket), std::slice::from_ref(&address));
         let open = || {
-            let opened = open(None, &attachment("db", false), &route, 1, Duration::ZERO).ok()?;
+            let opened = open(&client("db", "v"), &route, 1, Duration::ZERO).ok()?;
             Some((opened.server()?.clone(), opened.local().is_some(), opened.ends().ok()?.len()))
         };
         let unix = std::os::unix::net::UnixListener::bind(&path).unwrap();
-        let local = std::thread::spawn(move || serve(unix.accept().unwrap().0));
-        let remote = std::thread::spawn(move || {
-            let stream = tcp.accept().unwrap().0;
-            serve(&stream);
-            stream
-        });
+        let local = std::thread::spawn(move || serve(unix.accept().unwrap().0, Some("v")));
+        let remote = std::thread::spawn(move || serve(tcp.accept().unwrap().0, Some("v")));
         let served = open();
         std::fs::remove_file(&path).unwrap();
         assert_eq!(served, Some((socket, true, 0)));
         assert_eq!(open(), Some((address, false, 1)));
-        local.join().unwrap();
-        remote.join().unwrap();
+        for server in [local, remote] {
+            assert_eq!(server.join().unwrap().0.len(), 2, "INFO and GO");
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::super::Attachment;
-use crate::host::release;
+use crate::host::{files, release};
 
 /// The `backend` attribute that identifies this attachment's device.
 pub(super) fn backend(attachment: &Attachment) -> String {
@@ -18,14 +18,14 @@ pub(super) fn of_volume(owner: &str, volume_id: &str) -> String {
 
 /// The connected devices, each with its `backend`.
 pub(super) fn devices() -> Vec<(u32, String)> {
-    let entries = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
-    let device = |entry: std::fs::DirEntry| {
-        let number = entry.file_name().to_str()?.strip_prefix("nbd")?.parse().ok()?;
-        let backend = std::fs::read_to_string(entry.path().join("backend")).ok()?;
+    let device = |name: String| {
+        let number = name.strip_prefix("nbd")?.parse().ok()?;
+        let folder = Path::new("/sys/block").join(name);
+        let backend = std::fs::read_to_string(folder.join("backend")).ok()?;
         // Only a connected device has a pid.
-        entry.path().join("pid").exists().then(|| (number, backend.trim().to_owned()))
+        folder.join("pid").exists().then(|| (number, backend.trim().to_owned()))
     };
-    let mut found: Vec<(u32, String)> = entries.filter_map(device).collect();
+    let mut found = Vec::from_iter(files::names_in("/sys/block").filter_map(device));
     found.sort();
     found
 }
@@ -39,13 +39,6 @@ pub(super) fn devices_of(attachment: &Attachment) -> impl Iterator<Item = (u32, 
 /// A device's `backend`, if it is connected or open.
 pub(super) fn backend_of(index: u32) -> Option<String> {
     devices().into_iter().find(|(other, _)| *other == index).map(|(_, backend)| backend)
-}
-
-/// The volume's id and the export of a device, if it is this owner's.
-pub(super) fn ours(owner: &str, index: u32) -> Option<(String, String)> {
-    let backend = backend_of(index)?;
-    let (volume_id, export) = backend.strip_prefix(owner)?.strip_prefix('/')?.split_once('/')?;
-    Some((volume_id.to_owned(), export.to_owned()))
 }
 
 pub(super) fn path_of(index: u32) -> PathBuf {

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 
-use super::super::Attachment;
 use super::crew::Crew;
 use super::silence::Silences;
-use super::sysfs::{self, devices, ours, queues, quiet_at};
-use super::{INDEX, LINK_DEAD, Shared, Streams, time_out, waits};
+use super::sysfs::{devices, queues, quiet_at};
+use super::{Device, INDEX, KernelAttacher, LINK_DEAD, Streams, waits};
 use crate::host::netlink::{self, Notices};
 use crate::host::{HostError, locked};
 use crate::limits::{POLL_TIME, REPAIRS_AT_ONCE, UNUSED_TIME};
+use crate::names::is_read_only;
 use crate::route::Route;
 
 /// Minimum time between changes to a device's connections, except repairs: each may pause I/O.
@@ -54,15 +54,15 @@ struct Narrow {
 
 /// The watcher's endless loop. Blocks only on netlink notifications: anything that can hang runs on
 /// its own thread.
-pub(super) fn watch(shared: &Arc<Shared>, notices: &Notices) {
+pub(super) fn watch(attacher: &Arc<KernelAttacher>, notices: &Notices) {
     // Keyed by number and backend, because another volume may reuse a number before the job runs.
     let mut to_do = BTreeMap::<(u32, String), ToDo>::new();
     let mut crew = Crew::<Option<(String, ToDo)>>::new(REPAIRS_AT_ONCE, TURN_TIME);
-    let silent = listen_for_silence(Arc::clone(shared));
-    catch_up(Arc::clone(shared));
+    let silent = listen_for_silence(Arc::clone(attacher));
+    catch_up(Arc::clone(attacher));
     let (mut narrow, mut polled) = (BTreeMap::new(), Instant::now());
     let mut secured = Instant::now();
-    let mut suspects = shared.own_devices();
+    let mut suspects = attacher.own_devices();
     loop {
         let mut note = |device, what: ToDo| {
             to_do.entry(device).and_modify(|noted| *noted = what.max(*noted)).or_insert(what);
@@ -72,55 +72,55 @@ pub(super) fn watch(shared: &Arc<Shared>, notices: &Notices) {
         unattended.for_each(|device| note(device, ToDo::Ask));
         for (index, left) in crew.ended() {
             // A job that panicked may have hung up, and the kernel reports a loss only once.
-            let left =
-                left.unwrap_or_else(|| Some((shared.own_devices().remove(&index)?, ToDo::Repair)));
+            let left = left
+                .unwrap_or_else(|| Some((attacher.own_devices().remove(&index)?, ToDo::Repair)));
             left.into_iter().for_each(|(backend, what)| note((index, backend), what));
         }
         if polled.elapsed() >= UNUSED_TIME {
             polled = Instant::now();
-            for (index, backend) in shared.own_devices() {
-                if !crew.has(index) && shared.is_to_widen(index, &mut narrow) {
+            for (index, backend) in attacher.own_devices() {
+                if !crew.has(index) && attacher.is_to_widen(index, &mut narrow) {
                     note((index, backend), ToDo::Widen);
                 }
             }
         }
-        if shared.own.is_some() && secured.elapsed() >= CHANGE_TIME {
+        if attacher.reach.own.is_some() && secured.elapsed() >= CHANGE_TIME {
             secured = Instant::now();
-            shared.own_devices().into_iter().for_each(|device| note(device, ToDo::Secure));
+            attacher.own_devices().into_iter().for_each(|device| note(device, ToDo::Secure));
         }
         for ((index, backend), what) in std::mem::take(&mut to_do) {
             if crew.has(index) {
                 to_do.insert((index, backend), what);
                 continue;
             }
-            let shared = Arc::clone(shared);
+            let attacher = Arc::clone(attacher);
             crew.start(index, move || {
-                shared.attend(index, what, &backend).map(|left| (backend, left))
+                attacher.attend(index, what, &backend).map(|left| (backend, left))
             });
         }
-        suspects = shared.next_suspects(notices);
+        suspects = attacher.next_suspects(notices);
     }
 }
 
 /// Starts a thread that writes pending records once the host's disk accepts writes again.
-fn catch_up(shared: Arc<Shared>) {
+fn catch_up(attacher: Arc<KernelAttacher>) {
     std::thread::spawn(move || {
         loop {
             std::thread::sleep(POLL_TIME);
-            shared.records.catch_up();
+            attacher.records.catch_up();
         }
     });
 }
 
 /// Starts a thread that reports devices whose server may be dead. A failed probe takes seconds.
-fn listen_for_silence(shared: Arc<Shared>) -> Receiver<(u32, String)> {
+fn listen_for_silence(attacher: Arc<KernelAttacher>) -> Receiver<(u32, String)> {
     let (tell, told) = mpsc::channel();
     std::thread::spawn(move || {
         let mut silences = Silences::new();
         loop {
             std::thread::sleep(POLL_TIME);
-            let all = shared.own_devices();
-            for index in silences.among(&shared, &all) {
+            let all = attacher.own_devices();
+            for index in silences.among(&attacher, &all) {
                 if tell.send((index, all[&index].clone())).is_err() {
                     return;
                 }
@@ -130,7 +130,7 @@ fn listen_for_silence(shared: Arc<Shared>) -> Receiver<(u32, String)> {
     told
 }
 
-impl Shared {
+impl KernelAttacher {
     /// The devices to watch, with their backends.
     fn own_devices(&self) -> BTreeMap<u32, String> {
         let own = format!("{}/", self.owner);
@@ -152,38 +152,37 @@ impl Shared {
         }
     }
 
+    /// The owner's device of this number, unless it is abandoned or being detached.
+    fn watched(&self, index: u32) -> Option<Device> {
+        Device::owned_by(&self.owner, index).filter(|Device { volume_id, .. }| {
+            !self.abandoned.has(volume_id) && !self.records.has_ended(volume_id)
+        })
+    }
+
     /// Runs one job for a device and returns the follow-up job, if any.
     fn attend(&self, index: u32, what: ToDo, backend: &str) -> Option<ToDo> {
-        let held = self.device(index);
+        let held = self.streams(index);
         let mut streams = match held.try_lock() {
             Ok(streams) => streams,
             Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
             // Another thread is changing the device: check it afterwards.
             Err(TryLockError::WouldBlock) => return Some(what),
         };
-        let (volume_id, export) = ours(&self.owner, index)?;
-        let is_another = sysfs::backend_of(index).as_deref() != Some(backend);
-        if is_another || self.abandoned.has(&volume_id) || self.records.has_ended(&volume_id) {
-            return None;
-        }
+        let device = self.watched(index).filter(|device| device.backend == backend)?;
+        let volume_id = &device.volume_id;
         let is_well = match what {
-            ToDo::Secure if !self.could_have_tls(&volume_id, &export) => return None,
-            ToDo::Widen => return self.widen(&mut streams, index, &volume_id),
-            ToDo::Check => {
-                !self.is_lost(index, &volume_id, &streams)
-                    && !self.could_have_tls(&volume_id, &export)
-            }
-            ToDo::Ask => {
-                !self.is_cut_off(&volume_id, &streams) && !self.has_no_server(&volume_id, &export)
-            }
+            ToDo::Secure if !self.could_have_tls(&device) => return None,
+            ToDo::Widen => return self.widen(&mut streams, index, volume_id),
+            ToDo::Check => !self.is_lost(&device, &streams) && !self.could_have_tls(&device),
+            ToDo::Ask => !self.is_cut_off(volume_id, &streams) && !self.has_no_server(&device),
             ToDo::Secure | ToDo::Repair => false,
         };
         if is_well {
             // The process that connected the device may have died before clearing the timeout.
-            time_out(index, backend, false);
+            device.time_out(false);
             return None;
         }
-        let record = self.records.read(&volume_id);
+        let record = self.records.read(volume_id);
         let mut route = self.route(waits(index), &record.addresses);
         if let Some(previous) = &record.server {
             route.put_last(previous);
@@ -192,7 +191,7 @@ impl Shared {
         if !self.repair(&mut streams, index, 1, &route) {
             return Some(ToDo::Repair);
         }
-        locked(&self.lost).remove(&volume_id);
+        locked(&self.lost).remove(volume_id);
         None
     }
 
@@ -202,15 +201,10 @@ impl Shared {
     /// A device that lost its server continues with one connection. Given several, the kernel would
     /// send all waiting requests on the first it gets, forcing the server to end the session.
     fn repair(&self, streams: &mut Streams, index: u32, connections: u16, route: &Route) -> bool {
-        let Some((volume_id, export)) = ours(&self.owner, index) else { return true };
+        let Some(device) = Device::owned_by(&self.owner, index) else { return true };
+        let export = device.export.as_str();
         tracing::info!(index, export, connections, "looking for a server");
-        let (owner, read_only) = (self.owner.clone(), export.contains("@ro"));
-        let addresses = route.without_socket();
-        let attachment = Attachment { owner, read_only, addresses, volume_id, export };
-        let connections = if attachment.read_only { queues(index) } else { connections };
-        let repaired = self.reconnect(streams, index, &attachment, route, connections, REPAIR_TIME);
-        let export = attachment.export;
-        match repaired {
+        match self.reconnect(streams, &device, route, connections, REPAIR_TIME) {
             Ok(()) => {
                 tracing::info!(index, export, "connected again");
                 true
@@ -234,11 +228,8 @@ impl Shared {
 
     /// Whether a device fell back to one connection and has been idle for a while.
     fn is_to_widen(&self, index: u32, narrow: &mut BTreeMap<u32, Narrow>) -> bool {
-        let Some((volume_id, export)) = ours(&self.owner, index) else { return false };
-        if self.abandoned.has(&volume_id) || self.records.has_ended(&volume_id) {
-            return false;
-        }
-        let held = self.device(index);
+        let Some(Device { volume_id, export, .. }) = self.watched(index) else { return false };
+        let held = self.streams(index);
         let Ok(streams) = held.try_lock() else { return false };
         let has = match streams.len() {
             0 => self.records.read(&volume_id).ends.len(),
@@ -247,7 +238,7 @@ impl Shared {
         let wants = queues(index).min(self.connections);
         // A process killed while changing connections may have recorded more than exist.
         let is_narrow = has != 0 && has != usize::from(wants);
-        if !is_narrow || wants <= 1 || wants != queues(index) || export.contains("@ro") {
+        if !is_narrow || wants <= 1 || wants != queues(index) || is_read_only(&export) {
             narrow.remove(&index);
             return false;
         }

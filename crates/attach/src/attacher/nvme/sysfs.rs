@@ -121,13 +121,14 @@ impl Controller {
 mod tests {
     use super::*;
 
+    const NQN: &str = "nqn.2026-01.storage.ballast:83f9f709-4f0b-47c6-b3aa-df12ca07a0b3:lease:";
+
     #[test]
     fn a_controller_that_has_taken_over_the_folder_is_not_deleted() {
-        let folder = std::env::temp_dir().join(format!("ballast-nvme0-{}", std::process::id()));
-        fs::create_dir_all(&folder).unwrap();
-        let nqn = "nqn.2026-01.storage.ballast:83f9f709-4f0b-47c6-b3aa-df12ca07a0b3:lease:";
+        let scratch = tempfile::tempdir().unwrap();
+        let folder = scratch.path().to_owned();
         let found = |epoch: u32| {
-            let subsystem = format!("{nqn}{epoch}");
+            let subsystem = format!("{NQN}{epoch}");
             for (name, text) in
                 [("subsysnqn", &*subsystem), ("hostnqn", "host"), ("delete_controller", "")]
             {
@@ -139,24 +140,22 @@ mod tests {
             controller.delete();
             read(&folder, "delete_controller")
         });
-        fs::remove_dir_all(&folder).unwrap();
         assert_eq!(written, ["", "1"]);
     }
 
     #[test]
     fn an_old_path_stays_until_the_kernel_has_found_the_namespace_on_the_new_one() {
-        let top = std::env::temp_dir().join(format!("ballast-paths-{}", std::process::id()));
+        let top = tempfile::tempdir().unwrap();
         let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let path = |port: u16, state: &str, is_scanned: bool| {
-            let folder = top.join(port.to_string());
+            let folder = top.path().join(port.to_string());
             fs::create_dir_all(folder.join("nvme0c0n1")).unwrap();
             fs::write(folder.join("state"), state).unwrap();
             if is_scanned {
                 fs::write(folder.join("nvme0c0n1/ana_state"), "inaccessible").unwrap();
             }
-            let nqn = "nqn.2026-01.storage.ballast:83f9f709-4f0b-47c6-b3aa-df12ca07a0b3:lease:1";
-            let (subsystem, address) = (Subsystem::parse(nqn).unwrap(), Some(at(port)));
-            Controller { folder, host_nqn: String::new(), subsystem, address }
+            let subsystem = Subsystem::parse(&format!("{NQN}1")).unwrap();
+            Controller { folder, host_nqn: String::new(), subsystem, address: Some(at(port)) }
         };
         let removed = [false, true].map(|is_scanned| {
             ["live", "connecting"].map(|old| {
@@ -164,7 +163,6 @@ mod tests {
                 surplus(paths, &[at(2)]).pop().and_then(|path| path.address)
             })
         });
-        fs::remove_dir_all(&top).unwrap();
         assert_eq!(removed, [[None; 2], [Some(at(1)); 2]]);
     }
 

@@ -1,22 +1,37 @@
-//! NodeGetVolumeStats.
+//! The usage and health of staged volumes. Health comes from what this host knows, and never waits
+//! for a device or a server.
 
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ballast_attach::attacher::Condition;
+use ballast_attach::cluster::ClusterError;
 use ballast_attach::host::{HostError, disks, mounts, read_only, within};
 use nix::sys::statvfs::{Statvfs, statvfs};
 
 use super::record::Record;
-use super::{Worker, health, known_id, place};
-use crate::error::{CallError, required};
-use crate::health::condition;
+use super::{Worker, dead, place};
+use crate::error::{CallError, known_id, required};
+use crate::health::{condition, entry};
 use crate::size::to_wire;
+use crate::v1::StorageHealthErrorType::{StorageDegraded, StorageUnreachable};
+use crate::v1::VolumeHealthErrorType::{Degraded, Inaccessible};
+use crate::v1::node_get_storage_health_response::StorageBackendHealth;
 use crate::v1::volume_usage::Unit;
-use crate::v1::{NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse, VolumeUsage};
+use crate::v1::{
+    NodeGetStorageHealthResponse, NodeGetVolumeHealthResponse, NodeGetVolumeStatsRequest,
+    NodeGetVolumeStatsResponse, VolumeHealth, VolumeUsage,
+};
 
 /// Timeout for statvfs: a file system whose server is gone must not hold up the kubelet.
 const STATS_TIME: Duration = Duration::from_secs(5);
+
+const PATH_MISSING: &str =
+    "this host lacks a path to a replica: see `ballastctl status`, and check the network";
+const NO_SERVER: &str = "no storage node serves this host, and requests wait: see `ballastctl status`, and check the network";
+const ENDED: &str = "this host's lease has ended or its device is gone, and requests fail: delete the volume's pods";
+const SHUT_DOWN: &str = "the file system has shut down after an error: delete the volume's pods, and it is mounted again";
 
 impl Worker {
     /// Bytes and inodes of a file system, or the size of a device; and its condition.
@@ -28,7 +43,7 @@ impl Worker {
         let path = place("volume_path", &request.volume_path)?;
         let missing = || CallError::NotAt { volume: id.to_owned(), path: path.clone() };
         let record = self.records.read(known_id(id)?)?.ok_or_else(missing)?;
-        let condition = condition(&health::of(self, &record)?);
+        let condition = condition(&self.health_of(&record)?);
         let is_there = match record.block {
             // A device that is gone can't be compared with the kubelet's.
             true => condition.abnormal || record.is_at(&path) || self.is_device_of(&record, &path),
@@ -64,6 +79,43 @@ impl Worker {
         let above = read_only::find(&record.read_only_devices()).unwrap_or_default();
         let mut devices = self.device(record).into_iter().chain(above);
         devices.any(|device| numbers(&device).is_some() && numbers(&device) == numbers(path))
+    }
+
+    pub(super) fn volume_health(&self, id: &str) -> Result<NodeGetVolumeHealthResponse, CallError> {
+        let record = self.records.read(known_id(required("volume_id", id)?)?)?;
+        let record = record.ok_or_else(|| ClusterError::VolumeUnknown(id.to_owned()))?;
+        Ok(NodeGetVolumeHealthResponse { volume_health: Some(self.health_of(&record)?) })
+    }
+
+    fn health_of(&self, record: &Record) -> Result<VolumeHealth, CallError> {
+        let device = match self.attacher(record).condition(&record.attachment())? {
+            Condition::Sound => None,
+            Condition::PathMissing => Some(entry(Degraded, "path-missing", PATH_MISSING)),
+            Condition::NoServer => Some(entry(Inaccessible, "no-server", NO_SERVER)),
+            Condition::Ended => Some(entry(Inaccessible, "lease-ended", ENDED)),
+        };
+        let mount = dead::has_shut_down(record)?
+            .then(|| entry(Inaccessible, "file-system-shut-down", SHUT_DOWN));
+        let health_statuses = device.into_iter().chain(mount).collect();
+        Ok(VolumeHealth { volume_id: record.volume_id.clone(), health_statuses })
+    }
+
+    /// NodeGetStorageHealth. A device whose lease has ended says nothing about the storage.
+    pub(super) fn storage_health(&self) -> Result<NodeGetStorageHealthResponse, CallError> {
+        let condition = |record: &Record| self.attacher(record).condition(&record.attachment());
+        let mut all: Vec<Condition> =
+            self.records.all().iter().map(condition).collect::<Result<_, _>>()?;
+        all.retain(|&condition| condition != Condition::Ended);
+        let are_all = |condition| all.iter().all(|&other| other == condition);
+        let (status, reason, message) = match are_all(Condition::NoServer) {
+            _ if are_all(Condition::Sound) => return Ok(NodeGetStorageHealthResponse::default()),
+            true => (StorageUnreachable, "NoServer", NO_SERVER),
+            false => (StorageDegraded, "PathMissing", PATH_MISSING),
+        };
+        let (status, reason, message) = (status.into(), reason.to_owned(), message.to_owned());
+        let backend_health =
+            vec![StorageBackendHealth { status, reason, message, volume_capability: None }];
+        Ok(NodeGetStorageHealthResponse { backend_health })
     }
 }
 

@@ -3,8 +3,10 @@
 //! Any daemon will do: the client tries the next when one does not answer. If none can answer (an
 //! election, a restart), it retries them all until the deadline is near, since the caller would
 //! only try again later.
-
-pub mod leases;
+//!
+//! A daemon keeps working on a request for seconds after its caller has moved to another daemon. So
+//! each request about a lease carries preconditions (the volume's lease revision, the epoch to
+//! release), and a superseded request has no effect however late it arrives.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -188,17 +190,17 @@ impl Asking {
     /// # Errors
     /// [`ClusterError::VolumeUnknown`], also for a volume being deleted and for a name.
     pub async fn volume(&self, id: &str) -> Result<WithReplicas, ClusterError> {
-        self.by_id(id, false).await
+        self.by_id(id, false).await?.ok_or_else(|| ClusterError::VolumeUnknown(id.to_owned()))
     }
 
     /// Like [`Asking::volume`], but sees every earlier commit. For callers that act on the result.
     pub async fn volume_now(&self, id: &str) -> Result<WithReplicas, ClusterError> {
-        self.by_id(id, true).await
+        self.by_id(id, true).await?.ok_or_else(|| ClusterError::VolumeUnknown(id.to_owned()))
     }
 
-    async fn by_id(&self, id: &str, fresh: bool) -> Result<WithReplicas, ClusterError> {
-        let found = if names::is_volume_id(id) { self.get(id, fresh).await? } else { None };
-        found.ok_or_else(|| ClusterError::VolumeUnknown(id.to_owned()))
+    /// A volume by its id, never by its name.
+    pub async fn by_id(&self, id: &str, fresh: bool) -> Result<Option<WithReplicas>, ClusterError> {
+        if names::is_volume_id(id) { self.get(id, fresh).await } else { Ok(None) }
     }
 
     /// Fetches a volume that should have grown to `required` bytes. Gives a lagging daemon time to
@@ -267,11 +269,62 @@ impl Asking {
             is_down && replicas.iter().any(|replica| replica.node == node.id && !made(replica))
         };
         let away: Vec<&str> = nodes.iter().filter(waits).map(|node| node.name.as_str()).collect();
-        match away.is_empty() {
-            true => "try again".to_owned(),
-            false => {
-                format!("it waits for its replica on {}, which does not answer", away.join(", "))
+        if away.is_empty() {
+            return "try again".to_owned();
+        }
+        format!("it waits for its replica on {}, which does not answer", away.join(", "))
+    }
+
+    /// Acquires a lease and also returns the volume's replicas. If the leases change meanwhile,
+    /// another controller may have taken over, so the caller decides whether to retry.
+    pub async fn take_lease(
+        &self,
+        mut acquire: api::AcquireLeaseRequest,
+    ) -> Result<(api::AcquireLeaseResponse, Vec<api::Replica>), ClusterError> {
+        let (volume, replicas) = self.volume_now(&acquire.volume).await?;
+        acquire.seen_lease_revision = volume.lease_revision;
+        Ok((self.call::<rpc::AcquireLease>(acquire).await?, replicas))
+    }
+
+    /// Ends a host's lease of a volume, or all of the volume's when no host is named. Returns the
+    /// hosts whose leases were to end.
+    ///
+    /// # Errors
+    /// When the cluster refuses, or the host was granted a lease meanwhile.
+    pub async fn end_leases(&self, id: &str, host: &str) -> Result<Vec<String>, ClusterError> {
+        // A deleted volume has no leases.
+        let Some((volume, _)) = self.by_id(id, true).await? else { return Ok(Vec::new()) };
+        let mut hosts = Vec::new();
+        for (host, epoch) in to_end(&volume, host) {
+            self.give_back(id, host, epoch).await?;
+            hosts.push(host.to_owned());
+        }
+        Ok(hosts)
+    }
+
+    /// Releases this lease, but never one granted to the host after the call arrived.
+    async fn give_back(&self, id: &str, host: &str, epoch: u64) -> Result<(), ClusterError> {
+        while let Some((volume, _)) = self.by_id(id, true).await? {
+            if epoch == 0 && volume.leases.iter().any(|lease| lease.host == host) {
+                return Err(ClusterError::LeasesChanged(volume.name));
+            }
+            let seen_lease_revision = volume.lease_revision;
+            let (volume, host) = (volume.id, host.to_owned());
+            let release = api::ReleaseLeaseRequest { volume, host, epoch, seen_lease_revision };
+            match self.call::<rpc::ReleaseLease>(release).await {
+                Err(error) if error.is(Code::Aborted) && self.pause().await => {}
+                answer => return answer.map(drop),
             }
         }
+        Ok(())
     }
+}
+
+/// The leases to release, as of the call's arrival: the host's, or all if no host is named. A host
+/// without a lease still gets a release (epoch 0, meaning any), so that an acquire still in flight
+/// is refused afterwards.
+fn to_end<'a>(volume: &'a api::Volume, host: &'a str) -> Vec<(&'a str, u64)> {
+    let leases = volume.leases.iter().filter(|lease| host.is_empty() || lease.host == host);
+    let found: Vec<_> = leases.map(|lease| (lease.host.as_str(), lease.epoch)).collect();
+    if found.is_empty() && !host.is_empty() { vec![(host, 0)] } else { found }
 }
