@@ -72,7 +72,6 @@ pub fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
     address.to_string().to_socket_addrs().map(Iterator::collect)
 }
 
-/// Where the node listens for its peers.
 pub fn peer_listener(node: &NodeConfig) -> Option<&Address> {
     node.peer_listen.as_ref().or(node.own().map(|own| &own.peer_address))
 }

@@ -26,9 +26,11 @@ use crate::disk::Medium;
 use crate::error::DaemonError;
 use crate::joining::{self, disks};
 use crate::logging::say;
-use crate::settings::Settings;
+use crate::settings::{Disk, Settings};
 use crate::shell::quoted;
 use crate::{pool, process, shard};
+
+const NO_POOL: &str = "no pool yet; one is made only if the cluster knows none under this name";
 
 enum Found {
     Good(String),
@@ -72,26 +74,21 @@ pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
     };
     let joins = !first.lists_nodes() && disks::owner(first).is_none();
     report.add(arguments.config.display(), Found::Good(own));
-    if settings.shards.iter().all(|config| disks::owner(config).is_none())
+    if disks::any_owner(&settings).is_none()
         && let Err(error) = settings.check_is_secured()
     {
         report.add("a new node", Found::Bad(error.to_string()));
     }
     let mut runs = false;
-    for (place, (shard, config)) in settings.numbered().enumerate() {
+    for disk @ Disk { shard, config, .. } in &settings.disks {
         let found = match joins && disks::owner(config).is_none() {
-            true => match disks::check_is_empty(&settings, place) {
-                Ok(()) => Found::Note(
-                    "no pool yet; one is made only if the cluster knows none under this name"
-                        .to_owned(),
-                ),
-                Err(error) => Found::Bad(error.to_string()),
-            },
-            false => match disks::check_is_matched(&settings, place) {
-                Ok(()) => pool(config, shard, &arguments.config, &mut runs),
-                Err(error) => Found::Bad(error.to_string()),
-            },
+            true => {
+                disks::check_is_empty(&settings, disk).map(|()| Found::Note(NO_POOL.to_owned()))
+            }
+            false => disks::check_is_matched(disk)
+                .map(|()| pool(config, *shard, &arguments.config, &mut runs)),
         };
+        let found = found.unwrap_or_else(|error| Found::Bad(error.to_string()));
         report.add(config.pool.display(), found);
         let is_new = !joins && matches!(pool::look(&config.pool), Ok(Holds::Nothing));
         if is_new && let Err(error) = pool::check_is_durable(&settings, &config.pool) {
@@ -116,7 +113,7 @@ pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
     if let Some(problem) = listens_unseen(first) {
         report.add("listen.peer", Found::Bad(problem));
     }
-    rights(settings.lock_memory, &mut report);
+    rights(settings.file.memory.lock, &mut report);
     others(arguments, &mut report)?;
     match report.bad {
         0 => Ok(()),
@@ -174,12 +171,12 @@ fn pool(config: &NodeConfig, shard: ShardId, file: &Path, runs: &mut bool) -> Fo
 
 /// The node's listen addresses, each with the name of its setting.
 fn listeners(settings: &Settings) -> Vec<(&'static str, &Address)> {
-    let first = settings.first();
+    let (first, listen) = (settings.first(), &settings.file.listen);
     let mut all = Vec::from_iter(peer_listener(first).map(|address| ("listen.peer", address)));
     all.extend(first.nbd_listen.iter().map(|address| ("listen.nbd", address)));
     all.extend(first.nvme_listen.as_ref().map(|address| ("listen.nvme", address)));
-    all.extend(settings.grpc.as_ref().map(|address| ("listen.grpc", address)));
-    all.extend(settings.metrics.as_ref().map(|address| ("listen.metrics", address)));
+    all.extend(listen.grpc.as_ref().map(|address| ("listen.grpc", &address.0)));
+    all.extend(listen.metrics.as_ref().map(|address| ("listen.metrics", &address.0)));
     all
 }
 

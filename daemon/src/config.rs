@@ -384,6 +384,7 @@ fn hint(text: &str, error: &toml::de::Error) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::Settings;
 
     #[test]
     fn a_malformed_file_is_named_before_its_problem() {
@@ -398,6 +399,12 @@ mod tests {
     fn example() -> String {
         let (_, rest) = PAGE.split_once("```toml\n").expect("there is an example");
         rest.split_once("```").expect("it ends").0.to_owned()
+    }
+
+    /// The settings of a file, or the message that rejects it.
+    fn check(text: &str) -> Result<Settings, String> {
+        let file = toml::from_str(text).map_err(|error| error.to_string())?;
+        Settings::check(file).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -422,12 +429,12 @@ mod tests {
         assert_eq!(file.volumes.retention, Some(Size(256 << 20)));
         assert_eq!(file.nodes.iter().map(|node| node.id).collect::<Vec<_>>(), [1, 2, 3]);
         // The defaults that the page names are the ones that apply.
-        let settings = crate::settings::Settings::check(file).unwrap();
+        let settings = Settings::check(file).unwrap();
         let minimal = example().split("[listen]").next().unwrap().to_owned()
             + "\n[[nodes]]"
             + example().split_once("\n[[nodes]]").unwrap().1;
-        let plain = crate::settings::Settings::check(toml::from_str(&minimal).unwrap()).unwrap();
-        assert_eq!(plain.lock_memory, settings.lock_memory);
+        let plain = check(&minimal).unwrap();
+        assert_eq!(plain.file.memory.lock, settings.file.memory.lock);
         let (plain, settings) = (plain.first(), settings.first());
         assert_eq!(plain.raft, settings.raft);
         assert_eq!(plain.retention_bytes, settings.retention_bytes);
@@ -450,10 +457,13 @@ mod tests {
             (example(), &["/dev/disk/by-id/nvme-example_0001"][..]),
             (several, &["/dev/zero", "/dev/null"]),
         ] {
-            let file = toml::from_str(&text).unwrap();
-            let settings = crate::settings::Settings::check(file).unwrap();
-            let shards = settings.shards.iter();
-            assert!(shards.map(|shard| shard.pool.clone()).eq(pools.iter().map(PathBuf::from)));
+            let settings = check(&text).unwrap();
+            assert!(
+                settings
+                    .configs()
+                    .map(|shard| shard.pool.clone())
+                    .eq(pools.iter().map(PathBuf::from))
+            );
         }
     }
 
@@ -485,15 +495,6 @@ mod tests {
         const POOL: &str = "pool = \"/dev/disk/by-id/nvme-example_0001\"";
         let example = example();
         let many = format!("pools = {:?}", (0..17).map(|n| n.to_string()).collect::<Vec<_>>());
-        let check = |from: &str, to: &str| {
-            assert!(example.contains(from), "{from}");
-            match toml::from_str::<ConfigFile>(&example.replacen(from, to, 1)) {
-                Ok(file) => {
-                    crate::settings::Settings::check(file).map(drop).unwrap_err().to_string()
-                }
-                Err(error) => error.to_string(),
-            }
-        };
         for (from, to, names) in [
             ("node = 1", "node = 9", "node is 9"),
             ("node = 1", "node = -1", "-1"),
@@ -533,18 +534,18 @@ mod tests {
             ("requests = \"256MiB\"", "requests = -1", "a size such as"),
             ("requests = \"256MiB\"", "requests = \"all\"", "all"),
         ] {
-            let error = check(from, to);
+            assert!(example.contains(from), "{from}");
+            let error = check(&example.replacen(from, to, 1)).unwrap_err();
             assert!(error.contains(names), "{to}: {error}");
         }
-        let settings = crate::settings::Settings::check(toml::from_str(&example).unwrap()).unwrap();
+        let settings = check(&example).unwrap();
         assert!(settings.check_machine(256 << 20).is_ok());
         let error = settings.check_machine(255 << 20).unwrap_err().to_string();
         assert!(
             error.contains("memory.requests is 256MiB, and this machine has 255MiB"),
             "{error}"
         );
-        let none = toml::from_str(example.split_once("\n[[nodes]]").unwrap().0).unwrap();
-        let error = crate::settings::Settings::check(none).map(drop).unwrap_err().to_string();
+        let error = check(example.split_once("\n[[nodes]]").unwrap().0).unwrap_err();
         assert!(error.contains("join is missing"), "{error}");
     }
 

@@ -41,7 +41,7 @@ impl Shares {
     pub fn of(settings: &Settings, files: usize) -> (Self, Option<String>) {
         let first = settings.first();
         let has = (!first.nbd_listen.is_empty(), first.nvme_listen.is_some());
-        let (shares, wanted) = Self::fit(settings.shards.len(), has, files);
+        let (shares, wanted) = Self::fit(settings.disks.len(), has, files);
         let Self { admin, nbd, nvme } = shares;
         let warning = (files < wanted).then(|| {
             format!(

@@ -157,7 +157,8 @@ mod tests {
     #[test]
     fn the_class_is_found_below_partitions_and_mappings() {
         use DiskClass::{Hdd, Nvme, Ssd};
-        let root = std::env::temp_dir().join(format!("ballast-classes-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let root = scratch.path();
         let disks = [("nvme0n1", 0), ("sda", 0), ("sdb", 1), ("vda", 1), ("md0", 0), ("dm-0", 0)];
         for (name, rotational) in disks {
             for folder in ["queue", "slaves"] {
@@ -173,7 +174,6 @@ mod tests {
         }
         let found = ["nvme0n1/p1", "sda", "sdb", "vda", "md0", "dm-0", "none"]
             .map(|name| class_in_sysfs(&root.join(name)));
-        fs::remove_dir_all(&root).unwrap();
         assert_eq!(found, [Some(Nvme), Some(Ssd), Some(Hdd), None, Some(Ssd), None, None]);
     }
 

@@ -13,27 +13,26 @@ use crate::cli::FormatArguments;
 use crate::disk::{self, Medium};
 use crate::error::DaemonError;
 use crate::pool::{self, Making};
-use crate::settings::Settings;
+use crate::settings::{Disk, Settings};
 use crate::{joining, logging, numbering};
 
 /// Formats all configured pools, or the requested one, and prints their ids. If any disk has ever
 /// been a pool, no pool is made.
 pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
     let mut settings = joining::load(&arguments.config, &arguments.overrides)?;
-    logging::start(&settings.log);
+    logging::start(&settings.file.log);
     let has_id = joining::identify(&mut settings);
     let are_recorded = numbering::are_recorded(&settings);
     if let Some(shard) = arguments.shard.filter(|_| are_recorded) {
         give_to_new_disk(&mut settings, ShardId(shard));
     }
-    let mut wanted = wanted(arguments, &settings.numbers)?;
+    let mut wanted = wanted(arguments, &settings.disks)?;
     if !has_id && !wanted.contains(&0) {
         return Err(DaemonError::Usage("this node has no pool yet: leave --shard out".to_owned()));
     }
     // A wiped file is formatted in place, like a disk.
-    let pools = settings.new_pools.iter().zip(&settings.shards);
-    let sizes =
-        Vec::from_iter(pools.map(|(new, config)| new.create.filter(|_| !config.pool.exists())));
+    let size = |disk: &Disk| disk.new.create.filter(|_| !disk.config.pool.exists());
+    let sizes = Vec::from_iter(settings.disks.iter().map(size));
     let making = |place: usize| Making {
         create: arguments.create.map(|size| size.0).or(sizes[place]),
         overwrite_foreign: arguments.overwrite_foreign,
@@ -42,10 +41,11 @@ pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
         records_shard: are_recorded,
     };
     for &place in &wanted {
-        joining::disks::check_is_matched(&settings, place)?;
-        check_is_no_own_pool(arguments, &settings, place)?;
-        check(arguments, &settings.shards[place], making(place))?;
-        pool::check_is_durable(&settings, &settings.shards[place].pool)?;
+        let disk = &settings.disks[place];
+        joining::disks::check_is_matched(disk)?;
+        check_is_no_own_pool(arguments, &settings, &disk.config)?;
+        check(arguments, &disk.config, making(place))?;
+        pool::check_is_durable(&settings, &disk.config.pool)?;
     }
     if wanted.contains(&0) && arguments.replacement.is_none() {
         settings.check_is_secured()?;
@@ -63,11 +63,11 @@ pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
         wanted.reverse();
     }
     for &place in &wanted {
-        let config = &settings.shards[place];
+        let Disk { shard, config, .. } = &settings.disks[place];
         let making = Making { grant: grant.as_ref(), ..making(place) };
         let make =
             if making.create.is_some() && joins { pool::format_new_file } else { pool::format };
-        logging::say(&make(config, settings.numbers[place], making)?.to_string());
+        logging::say(&make(config, *shard, making)?.to_string());
         for warning in warnings(arguments, config) {
             eprintln!("ballastd: warning: the pool {} {warning}", config.pool.display());
         }
@@ -107,23 +107,22 @@ fn own_pool(config: &NodeConfig) -> Option<PoolId> {
 fn check_is_no_own_pool(
     arguments: &FormatArguments,
     settings: &Settings,
-    place: usize,
+    config: &NodeConfig,
 ) -> Result<(), DaemonError> {
-    let config = &settings.shards[place];
     let Some(pool) = own_pool(config) else { return Ok(()) };
     // Only the id tells the abandoned pool from the new one, which may hold an only replica by now.
     let if_abandoned = format!(
         "only if `ballastctl pool replace` has said \"pool {pool} is abandoned\", with this very id, \
          `ballastd wipe` frees its disk"
     );
-    let remedy = match settings.numbered().find(|(_, other)| own_pool(other).is_none()) {
-        _ if arguments.replacement.is_some() && settings.new_pools[0].by_itself => format!(
+    let remedy = match settings.disks.iter().find(|other| own_pool(&other.config).is_none()) {
+        _ if arguments.replacement.is_some() && settings.disks[0].new.by_itself => format!(
             "with `format = true` the node makes its new pool by itself, and this may be it; \
              {if_abandoned}"
         ),
         _ if arguments.replacement.is_some() => if_abandoned,
-        Some((ShardId(other), _)) => {
-            format!("to make only the one that is missing, give --shard {other}")
+        Some(other) => {
+            format!("to make only the one that is missing, give --shard {}", other.shard.0)
         }
         None if arguments.shard.is_some() => if_abandoned,
         // A node of this name may have been removed, and this be the one that joined afterwards.
@@ -140,32 +139,32 @@ fn check_is_no_own_pool(
 /// Gives a free number to the only further disk without a pool, which would get the lowest.
 /// `ballastctl pool replace` asks for the number of the pool that it has abandoned.
 fn give_to_new_disk(settings: &mut Settings, shard: ShardId) {
-    let places = 1..settings.shards.len();
-    let new = Vec::from_iter(places.filter(|&place| own_pool(&settings.shards[place]).is_none()));
-    let is_free = !settings.numbers.contains(&shard) && (shard.0 as usize) < NODE_SHARDS_MAX;
+    let disks = &settings.disks;
+    let new =
+        Vec::from_iter((1..disks.len()).filter(|&place| own_pool(&disks[place].config).is_none()));
+    let is_free =
+        disks.iter().all(|disk| disk.shard != shard) && (shard.0 as usize) < NODE_SHARDS_MAX;
     if is_free && let [place] = new[..] {
-        let mut numbers = settings.numbers.clone();
-        numbers[place] = shard;
-        settings.set_numbers(&numbers);
+        settings.set_shards([(place, shard)]);
     }
 }
 
-/// The places, among the node's `shards`, of those whose pools are to be made.
-fn wanted(arguments: &FormatArguments, shards: &[ShardId]) -> Result<Vec<usize>, DaemonError> {
+/// The places, among the node's `disks`, of those whose pools are to be made.
+fn wanted(arguments: &FormatArguments, disks: &[Disk]) -> Result<Vec<usize>, DaemonError> {
     match (arguments.shard, arguments.replacement) {
         (Some(shard), Some(_)) if shard != 0 => Err(DaemonError::Usage(format!(
             "--replacement is for the pool of shard 0; the one of shard {shard} is made without"
         ))),
-        (Some(shard), _) => match shards.iter().position(|id| id.0 == shard) {
+        (Some(shard), _) => match disks.iter().position(|disk| disk.shard.0 == shard) {
             Some(place) => Ok(vec![place]),
             None => Err(DaemonError::Usage(format!(
                 "--shard {shard}: the node's disks have the shards {:?}. Add the disk to the \
                  configuration; `ballastd check` then prints its number",
-                Vec::from_iter(shards.iter().map(|shard| shard.0))
+                Vec::from_iter(disks.iter().map(|disk| disk.shard.0))
             ))),
         },
         (None, Some(_)) => Ok(vec![0]),
-        (None, None) => Ok((0..shards.len()).collect()),
+        (None, None) => Ok((0..disks.len()).collect()),
     }
 }
 

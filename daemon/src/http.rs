@@ -14,10 +14,9 @@ use hyper_util::service::TowerToHyperService;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
-use crate::access::Access;
+use crate::admin::Daemon;
 use crate::gate::{Admitted, Gate};
 use crate::limits::HTTP_CONNECTIONS_MAX;
-use crate::prometheus::Metrics;
 
 /// Head of a request, in bytes: scrapers send a few hundred.
 const HEAD_BYTES_MAX: usize = 16 << 10;
@@ -32,9 +31,8 @@ const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 type Verdict = Result<&'static str, (StatusCode, String)>;
 
 /// Serves until the process ends.
-pub async fn serve(listener: TcpListener, access: Access, server: Server, metrics: Metrics) {
-    let (mut gate, router) =
-        (Gate::new(listener, HTTP_CONNECTIONS_MAX), router(access, server, metrics));
+pub async fn serve(listener: TcpListener, daemon: Daemon, server: Server) {
+    let (mut gate, router) = (Gate::new(listener, HTTP_CONNECTIONS_MAX), router(daemon, server));
     loop {
         // A slow or malformed request just ends its connection.
         let answered = answer(gate.accept().await, router.clone());
@@ -54,9 +52,9 @@ async fn answer(mut stream: Admitted, router: Router) {
     }
 }
 
-fn router(access: Access, server: Server, metrics: Metrics) -> Router {
-    let scrape = |State(access): State<Access>| async move {
-        ([(CONTENT_TYPE, PROMETHEUS)], metrics.render(&access).await)
+fn router(daemon: Daemon, server: Server) -> Router {
+    let scrape = |State(daemon): State<Daemon>| async move {
+        ([(CONTENT_TYPE, PROMETHEUS)], daemon.metrics_page().await)
     };
     let unknown = (StatusCode::NOT_FOUND, "there are /metrics, /healthz, /readyz and /in-sync\n");
     let use_get = (StatusCode::METHOD_NOT_ALLOWED, "use GET\n");
@@ -68,7 +66,7 @@ fn router(access: Access, server: Server, metrics: Metrics) -> Router {
         .route("/in-sync", get(in_sync).with_state(server))
         .method_not_allowed_fallback(use_get)
         .fallback(get(unknown).fallback(use_get))
-        .with_state(access)
+        .with_state(daemon)
 }
 
 fn unavailable(reason: String) -> (StatusCode, String) {
@@ -76,8 +74,8 @@ fn unavailable(reason: String) -> (StatusCode, String) {
 }
 
 /// Liveness: every serving shard answers. An ended shard is no reason to restart the others.
-async fn healthy(State(access): State<Access>) -> Verdict {
-    let serving = access.shards.iter().filter(|shard| shard.is_serving());
+async fn healthy(State(daemon): State<Daemon>) -> Verdict {
+    let serving = daemon.shards.iter().filter(|shard| shard.is_serving());
     let answers = serving.map(async |shard| {
         let answer = tokio::time::timeout(HEALTHY_MAX, shard.ask(async |_| ())).await;
         answer.is_err().then(|| shard.id())

@@ -120,33 +120,30 @@ mod tests {
 
     #[test]
     fn a_key_outlasts_a_broken_file_but_not_a_removed_one() {
-        let dir = std::env::temp_dir().join(format!("ballast-keys-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let dir = scratch.path().join("keys");
         let mut follower = Follower { dir: dir.clone(), ring: Arc::default(), known: [].into() };
         let mut state = || {
             follower.reread(Err(VaultError::NotSet));
-            let keys = follower.ring.keys().iter().map(|key| key.id().to_string()).collect();
+            let keys = Vec::from_iter(follower.ring.keys().iter().map(|key| key.id().to_string()));
             (keys, follower.ring.problems().join("\n"))
         };
-        let without_folder: (Vec<String>, String) = state();
+        assert_eq!(state(), (Vec::<String>::new(), String::new()), "without the folder");
         let (_, first) = write_new_key(&dir, "a").unwrap();
         write_new_key(&dir, "a").unwrap();
         fs::create_dir(dir.join("..data")).unwrap();
         let whole = state();
+        assert_eq!(whole, (vec!["a.1".into(), "a.2".into()], String::new()));
         fs::write(&first, "ab").unwrap();
         fs::write(dir.join("b.1"), "vault:v1:abc").unwrap();
-        let (broken, beside_vault) = (state(), write_new_key(&dir, "b"));
-        fs::remove_file(&first).unwrap();
-        let removed = state();
-        fs::remove_dir_all(&dir).unwrap();
-
-        assert_eq!(without_folder, (vec![], String::new()));
-        assert_eq!(whole, (vec!["a.1".into(), "a.2".into()], String::new()));
+        let broken = state();
         assert_eq!(broken.0, whole.0);
         assert!(
             broken.1.contains("holds no key") && broken.1.contains("[keys.vault]"),
             "{broken:?}"
         );
-        assert_eq!(beside_vault, Err(KeyFileError::InVault(dir.join("b.1"))));
-        assert_eq!(removed.0, ["a.2"]);
+        assert_eq!(write_new_key(&dir, "b"), Err(KeyFileError::InVault(dir.join("b.1"))));
+        fs::remove_file(&first).unwrap();
+        assert_eq!(state().0, ["a.2"]);
     }
 }

@@ -1,7 +1,8 @@
-//! Structured logs, to standard error.
+//! Structured logs, to standard error. Their end is kept in memory, for support bundles.
 
-use std::io::IsTerminal;
-use std::io::Write;
+use std::collections::VecDeque;
+use std::io::{self, IsTerminal, Write};
+use std::sync::Mutex;
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::MakeWriterExt;
@@ -9,8 +10,8 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::config::{Log, LogFormat};
+use crate::limits::LOG_TAIL_BYTES_MAX;
 use crate::log_limit::Limit;
-use crate::log_tail::Tail;
 
 /// openraft logs every step at `info`, and every heartbeat to an unreachable node at `warn`:
 /// hundreds of lines a second with many volumes. Our own code logs what administrators need. Three
@@ -63,6 +64,29 @@ fn filter(level: &str) -> Result<EnvFilter, String> {
 /// Prints a line to stdout. Ignores errors, so that a closed pipe does not abort the work.
 pub fn say(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
+}
+
+static TAIL: Mutex<VecDeque<u8>> = Mutex::new(VecDeque::new());
+
+struct Tail;
+
+impl Write for Tail {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut tail = TAIL.lock().expect("a panic ends the process");
+        tail.extend(bytes);
+        let surplus = tail.len().saturating_sub(LOG_TAIL_BYTES_MAX);
+        tail.drain(..surplus);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// What was logged last. Its first line may be cut.
+pub fn tail() -> String {
+    String::from_utf8_lossy(TAIL.lock().expect("a panic ends the process").make_contiguous()).into()
 }
 
 #[cfg(test)]

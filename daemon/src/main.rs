@@ -4,7 +4,6 @@
 //! development cluster. What a node does is in `node`. Exit codes: 0 done, 1 failed, 2 wrong usage
 //! or configuration.
 
-mod access;
 mod address;
 mod admin;
 mod check;
@@ -21,7 +20,6 @@ mod joining;
 mod keys;
 mod limits;
 mod log_limit;
-mod log_tail;
 mod logging;
 mod numbering;
 mod pool;
@@ -35,7 +33,6 @@ mod shell;
 mod size;
 mod tls;
 mod vault;
-mod volume_times;
 mod wipe;
 
 use std::process::ExitCode;

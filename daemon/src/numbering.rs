@@ -21,7 +21,7 @@ use ballast_node::wipe::Holds;
 
 use crate::config::ConfigError;
 use crate::pool;
-use crate::settings::Settings;
+use crate::settings::{Disk, Settings};
 
 const FIRST: ShardId = ShardId(0);
 
@@ -38,27 +38,27 @@ enum Known {
 pub fn number_disks(settings: &mut Settings) -> Result<(), ConfigError> {
     let wrong = |problem| ConfigError::Setting { setting: "the list of disks", problem };
     let twice = |(one, other): (usize, usize), what: String| {
-        let [one, other] = [one, other].map(|place| settings.shards[place].pool.display());
+        let [one, other] = [one, other].map(|place| settings.disks[place].config.pool.display());
         wrong(format!("has {one} and {other}, which both hold {what}: take one of them out"))
     };
-    let pools = Vec::from_iter(settings.shards.iter().map(own_pool));
+    let pools = Vec::from_iter(settings.configs().map(own_pool));
     if let Some((places, pool)) = repeated(pools.iter().map(|found| found.map(|(pool, _)| pool))) {
         return Err(twice(places, format!("pool {pool}")));
     }
-    let known = learn(&settings.shards, &pools);
+    let known = learn(&settings.disks, &pools);
     if let Some((places, shard)) = repeated(known.iter().map(|known| known.shard())) {
         return Err(twice(places, format!("a pool of {shard}")));
     }
     let numbers = assign(&known).ok_or_else(|| {
         wrong("lacks the node's first pool: name its disk too, even if that is dead".to_owned())
     })?;
-    settings.set_numbers(&numbers);
+    settings.set_shards(numbers.into_iter().enumerate());
     Ok(())
 }
 
 /// Whether a pool of this node has recorded its shard, which shows that the cluster allows that.
 pub fn are_recorded(settings: &Settings) -> bool {
-    settings.shards.iter().filter_map(own_pool).any(|(_, shard)| shard.is_some())
+    settings.configs().filter_map(own_pool).any(|(_, shard)| shard.is_some())
 }
 
 /// The id and the recorded shard of the pool on a disk, if it can be one of this node.
@@ -81,7 +81,7 @@ fn repeated<T: Copy + Ord>(values: impl Iterator<Item = Option<T>>) -> Option<((
 }
 
 /// Opens pools only if one of several has not recorded its shard.
-fn learn(disks: &[NodeConfig], pools: &[Option<(PoolId, Option<ShardId>)>]) -> Vec<Known> {
+fn learn(disks: &[Disk], pools: &[Option<(PoolId, Option<ShardId>)>]) -> Vec<Known> {
     let recorded = |pool: &Option<(PoolId, Option<ShardId>)>| pool.and_then(|(_, shard)| shard);
     let mut known = Vec::from_iter(
         pools.iter().map(|pool| recorded(pool).map_or(Known::Nothing, Known::Shard)),
@@ -94,7 +94,7 @@ fn learn(disks: &[NodeConfig], pools: &[Option<(PoolId, Option<ShardId>)>]) -> V
     }
     let first = known.iter().position(|&known| known == Known::Shard(FIRST));
     for place in first.map_or_else(|| open.clone(), |first| vec![first]) {
-        match LinuxShard::run(async |env| known_shards(&env, &disks[place]).await) {
+        match LinuxShard::run(async |env| known_shards(&env, &disks[place].config).await) {
             Ok(Ok(Some(shards))) => {
                 for &other in &open {
                     let shard = pools[other].and_then(|(pool, _)| shards.get(&pool));

@@ -85,7 +85,7 @@ pub struct Making<'a> {
 /// Refuses to make a pool in memory, unless the configuration asks for that.
 pub fn check_is_durable(settings: &Settings, pool: &Path) -> Result<(), DaemonError> {
     match Medium::of(pool) {
-        Medium::Memory if !settings.is_volatile => Err(DaemonError::Volatile(pool.to_owned())),
+        Medium::Memory if !settings.file.volatile => Err(DaemonError::Volatile(pool.to_owned())),
         _ => Ok(()),
     }
 }

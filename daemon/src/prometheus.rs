@@ -4,13 +4,18 @@
 //! expire by timeout. Histograms are updated as events happen. Metrics from a shard's thread carry
 //! the shard number as a label; process-wide metrics do not.
 
+use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_block::ShardId;
+use ballast_block::attributes::Limits;
+use ballast_block::{GroupId, NodeId, ShardId};
 use ballast_env::linux::CountingAllocator;
+use ballast_node::admin::load::{self, BUCKET_BOUNDS_US, CommandsV1, VolumeLoadV1};
 use ballast_node::cluster::health::Provisioning;
 use ballast_node::cluster::security::Traffic;
+use ballast_node::cluster::volumes::handle;
+use ballast_node::node::Node;
 use ballast_node::security::Security;
 use metrics::{
     Counter, Gauge, Histogram, Key, KeyName, Label, Metadata, Recorder, SharedString, Unit,
@@ -21,11 +26,9 @@ use metrics_exporter_prometheus::{
 };
 use metrics_util::MetricKindMask;
 
-use crate::access::Access;
 use crate::process::{Usage, wall_ms};
 use crate::settings::Settings;
 use crate::shard::{Condition, Shard};
-use crate::volume_times::{self, Series};
 
 /// Bucket bounds of latency histograms, in seconds: doubling from one disk write up to a failover,
 /// then on to the hosts' timeouts.
@@ -41,6 +44,11 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 const COLLECT_MAX: Duration = Duration::from_secs(3);
 
 const SHARD_LABEL: &str = "shard";
+
+const COMMANDS: &str = "ballast_volume_command_seconds";
+const TURNS: &str = "ballast_volume_turn_wait_seconds_total";
+const LIMIT: &str = "ballast_volume_limit";
+const THROTTLED: &str = "ballast_volume_throttled_seconds_total";
 
 /// All metrics of the process. Clones share them.
 #[derive(Clone)]
@@ -81,17 +89,22 @@ impl Metrics {
         });
     }
 
-    pub async fn render(&self, access: &Access) -> String {
-        let times = futures_util::future::join_all(access.shards.iter().map(collect)).await;
+    pub async fn render(
+        &self,
+        shards: &[Shard],
+        node: impl FnOnce() -> NodeId,
+        security: &Security,
+    ) -> String {
+        let times = futures_util::future::join_all(shards.iter().map(collect)).await;
         let labels = [
             ("version", env!("CARGO_PKG_VERSION").to_owned()),
             ("cluster", self.cluster.clone()),
-            ("node", access.node().0.to_string()),
+            ("node", node().0.to_string()),
         ];
         gauge!("ballast_build_info", &labels).set(1.0);
-        collect_security(&access.security);
+        collect_security(security);
         let mut page = self.handle.render();
-        page.push_str(&volume_times::render(&Vec::from_iter(times.into_iter().flatten())));
+        page.push_str(&volume_times(&Vec::from_iter(times.into_iter().flatten())));
         page.push_str(&usage(&Usage::now()));
         page
     }
@@ -121,7 +134,7 @@ async fn collect(shard: &Shard) -> Vec<Series> {
             gauge!("ballast_cluster_promised_bytes").set(provisioned as f64);
             gauge!("ballast_cluster_capacity_bytes").set(capacity as f64);
         }
-        volume_times::of(&node)
+        series_of(&node)
     });
     let times = tokio::time::timeout(COLLECT_MAX, collected).await.ok().and_then(Result::ok);
     let up = times.is_some();
@@ -201,9 +214,84 @@ fn usage(usage: &Usage) -> String {
         ("start_time_seconds", "gauge", "When it started, since 1970.", usage.start_seconds),
         ("cpu_seconds_total", "counter", "User and system time.", usage.cpu_seconds),
     ] {
-        text.push_str(&format!(
-            "# HELP process_{name} {help}\n# TYPE process_{name} {kind}\nprocess_{name} {value}\n\n"
-        ));
+        let name = format!("process_{name}");
+        text.push_str(&family(&name, kind, help, &format!("{name} {value}\n")));
     }
     text
+}
+
+/// A volume's counters on one shard.
+struct Series {
+    labels: String,
+    load: VolumeLoadV1,
+    /// Only while it is attached through that shard.
+    limits: Option<Limits>,
+}
+
+fn series_of(node: &Node) -> Vec<Series> {
+    let (volumes, state) = (load::of_shard(node.admin()).volumes, node.admin().cluster_state());
+    let series = |load: VolumeLoadV1| {
+        let volume = state.volume_of_group(GroupId(load.group_id))?;
+        // A volume's name has nothing to escape.
+        let labels = format!("volume=\"{}\",shard=\"{}\"", handle(volume), load.shard);
+        Some(Series { labels, limits: volume.limits().filter(|_| load.reads.is_some()), load })
+    };
+    volumes.into_iter().filter_map(series).collect()
+}
+
+/// How long each volume waits, and at which limits.
+///
+/// Written out here, because the library's histograms cost a sample for each command, and its
+/// counters are whole numbers. So the series also end with their volume.
+fn volume_times(all: &[Series]) -> String {
+    let [mut commands, mut turns, mut rates, mut throttled] = <[String; 4]>::default();
+    for Series { labels, load, limits } in all {
+        for (limit, rate, waited_us) in [
+            ("iops", limits.and_then(|limits| limits.iops), load.iops_wait_us),
+            ("throughput", limits.and_then(|limits| limits.throughput), load.throughput_wait_us),
+        ] {
+            let Some(rate) = rate else { continue };
+            let labels = format!("{labels},limit=\"{limit}\"");
+            let _ = writeln!(rates, "{LIMIT}{{{labels}}} {}", rate.per_second);
+            let _ = writeln!(throttled, "{THROTTLED}{{{labels}}} {}", seconds(waited_us));
+        }
+        for (operation, counts) in [("read", &load.reads), ("write", &load.writes)] {
+            let labels = format!("{labels},operation=\"{operation}\"");
+            commands.extend(counts.iter().map(|counts| histogram(&labels, counts)));
+        }
+        if load.turn_wait_us > 0 {
+            let _ = writeln!(turns, "{TURNS}{{{labels}}} {}", seconds(load.turn_wait_us));
+        }
+    }
+    let families = [
+        (COMMANDS, "histogram", "From a host's command to its answer, by volume.", commands),
+        (TURNS, "counter", "Waits of this replica's requests for their turn on the pool.", turns),
+        (LIMIT, "gauge", "Commands or bytes a second that each host may have.", rates),
+        (THROTTLED, "counter", "How long that limit has held back the volume's hosts.", throttled),
+    ];
+    families.map(|(name, kind, help, lines)| family(name, kind, help, &lines)).concat()
+}
+
+/// One metric of the page; nothing if it has no `lines`.
+fn family(name: &str, kind: &str, help: &str, lines: &str) -> String {
+    match lines {
+        "" => String::new(),
+        _ => format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{lines}\n"),
+    }
+}
+
+fn histogram(labels: &str, counts: &CommandsV1) -> String {
+    let bounds = BUCKET_BOUNDS_US.iter().map(|&us| seconds(us).to_string());
+    let (mut text, mut sum) = (String::new(), 0);
+    for (bound, count) in bounds.chain(["+Inf".to_owned()]).zip(&counts.buckets) {
+        sum += count;
+        let _ = writeln!(text, "{COMMANDS}_bucket{{{labels},le=\"{bound}\"}} {sum}");
+    }
+    let _ = writeln!(text, "{COMMANDS}_sum{{{labels}}} {}", seconds(counts.total_us));
+    let _ = writeln!(text, "{COMMANDS}_count{{{labels}}} {sum}");
+    text
+}
+
+fn seconds(micros: u64) -> f64 {
+    micros as f64 / 1e6
 }

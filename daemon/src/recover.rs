@@ -18,9 +18,8 @@ use crate::shard::run_here;
 pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
     let mut settings = crate::joining::load(&arguments.config, &arguments.overrides)?;
     crate::joining::identify(&mut settings);
-    logging::start(&settings.log);
-    let shards =
-        &Vec::from_iter(settings.numbered().map(|(shard, config)| (shard, config.clone())));
+    logging::start(&settings.file.log);
+    let shards = &Vec::from_iter(settings.disks.into_iter().map(|disk| (disk.shard, disk.config)));
     let plan = run_here(async |env| recover::plan(&env, shards, &arguments.lost).await)??;
     if arguments.lost.is_empty() {
         say(

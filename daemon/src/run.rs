@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use ballast_block::ShardId;
 use ballast_control::server::ShardDown;
-use ballast_env::network::Address;
 use ballast_node::shards::{ShardWiring, wirings};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-use crate::access::Access;
+use crate::address::TcpAddress;
 use crate::admin::{self, Daemon};
 use crate::cli::RunArguments;
 use crate::descriptors::Shares;
@@ -19,7 +18,7 @@ use crate::error::DaemonError;
 use crate::gate::Gate;
 use crate::joining::{self, Joining, disks};
 use crate::prometheus::Metrics;
-use crate::settings::Settings;
+use crate::settings::{Disk, Settings};
 use crate::shard::{self, Shard};
 use crate::{check, disk, http, keys, log_limit, logging, process, tls};
 
@@ -39,14 +38,14 @@ const REPORT_PAUSE: Duration = Duration::from_secs(1);
 /// Runs a node until a signal ends it.
 pub fn run(arguments: &RunArguments) -> Result<(), DaemonError> {
     let settings = joining::load(&arguments.config, &arguments.overrides)?;
-    logging::start(&settings.log);
+    logging::start(&settings.file.log);
     let first = settings.first();
     if first.lists_nodes() && !first.pool.exists() && disks::further_owner(&settings).is_none() {
         return Err(DaemonError::PoolMissing(first.pool.clone()));
     }
     // Without its first pool the node ends, and says the same.
-    for shard in (1..settings.shards.len()).filter(|_| disks::owner(settings.first()).is_some()) {
-        if let Err(error) = disks::check_is_matched(&settings, shard) {
+    for disk in settings.disks[1..].iter().filter(|_| disks::owner(settings.first()).is_some()) {
+        if let Err(error) = disks::check_is_matched(disk) {
             tracing::error!(%error, "a shard has no disk");
         }
     }
@@ -67,20 +66,20 @@ pub fn serve(mut settings: Settings) -> Result<(), DaemonError> {
     if let Some(warning) = warning {
         tracing::warn!("{warning}");
     }
-    for shard in &mut settings.shards {
-        (shard.nbd_connections, shard.nvme_connections) = (shares.nbd, shares.nvme);
+    for Disk { config, .. } in &mut settings.disks {
+        (config.nbd_connections, config.nvme_connections) = (shares.nbd, shares.nvme);
     }
     let scratch = disks::further_owner(&settings).map(|_| process::scratch_file()).transpose();
     let scratch = scratch.map_err(DaemonError::system("make a file in memory"))?;
-    settings.shards[0].stand_in = scratch.as_ref().map(|(_, scratch)| scratch.clone());
-    process::stay_out_of_reclaim(settings.lock_memory);
+    settings.disks[0].config.stand_in = scratch.as_ref().map(|(_, scratch)| scratch.clone());
+    process::stay_out_of_reclaim(settings.file.memory.lock);
     let first = settings.first().clone();
     // Check in the background, so that slow DNS can't delay startup.
     std::thread::spawn(move || {
         check::listens_unseen(&first).map(|warning| tracing::warn!("{warning}"))
     });
     tls::follow_renewals(settings.first().security.clone());
-    keys::follow(settings.keys.clone(), settings.first().keys.clone());
+    keys::follow(settings.file.keys.clone(), settings.first().keys.clone());
     // Before the first handle of a counter is made.
     let metrics = Metrics::install(&settings);
     block_on(run_node(settings, shares, metrics))
@@ -133,79 +132,72 @@ async fn run_node(settings: Settings, shares: Shares, metrics: Metrics) -> Resul
     outlive_hangups()?;
     tokio::spawn(log_limit::renew());
     // Ports first: a node whose port is taken does not even open its pool.
-    let grpc = listen("administration (listen.grpc)", settings.grpc.as_ref()).await?;
-    let http = listen("metrics (listen.metrics)", settings.metrics.as_ref()).await?;
+    let grpc = listen("administration (listen.grpc)", settings.file.listen.grpc.as_ref()).await?;
+    let http = listen("metrics (listen.metrics)", settings.file.listen.metrics.as_ref()).await?;
     let local = listen_locally(&settings)?;
     let security = settings.first().security.clone();
     let (joining, not_joined) = Joining::start(&settings);
 
-    let pools: Vec<_> = settings.shards.iter().map(|shard| shard.pool.clone()).collect();
-    let classes = settings.classes.clone();
     let settings_text = format!("{settings:#?}");
-    let shards = start_shards(settings, &metrics, &joining)?;
-    let first = shards.first().expect("a node has a shard").clone();
+    let shards = start_shards(&settings, &metrics, &joining)?;
     let (stopping, is_stopping) = watch::channel(false);
-    let access = Access {
+    let daemon = Daemon {
         shards: shards.clone().into(),
         joining,
         security: security.clone(),
         stopping: is_stopping,
+        settings: settings_text.into(),
+        metrics,
+        runtime: tokio::runtime::Handle::current(),
     };
-    let runtime = tokio::runtime::Handle::current();
-    let daemon = Daemon {
-        access: access.clone(),
-        settings: settings_text,
-        metrics: metrics.clone(),
-        runtime,
-    };
-    let server = ballast_control::server(daemon, security.clone());
-    metrics.keep_up();
+    let server = ballast_control::server(daemon.clone(), security.clone());
+    daemon.metrics.keep_up();
     if let Some(listener) = http {
-        tokio::spawn(http::serve(listener, access.clone(), server.clone(), metrics));
+        tokio::spawn(http::serve(listener, daemon.clone(), server.clone()));
     }
     if grpc.is_some() || local.is_some() {
         let gate = grpc.map(|listener| Gate::new(listener, shares.admin));
         tokio::spawn(admin::serve(gate, local, server, security));
     }
-    for ((shard, pool), class) in shards.iter().zip(pools).zip(classes) {
-        tokio::spawn(disk::watch(shard.clone(), pool, class));
-        tokio::spawn(tell(shard.clone(), access.clone()));
+    for (shard, Disk { config, class, .. }) in shards.iter().zip(settings.disks) {
+        tokio::spawn(disk::watch(shard.clone(), config.pool, class));
+        tokio::spawn(tell(shard.clone(), daemon.clone()));
     }
     tokio::select! {
         biased;
-        ended = first.end() => {
+        ended = shards[0].end() => {
             let silent = || DaemonError::NodeEnded("shard 0 ended by itself".into());
             return Err(ended.map_or_else(silent, DaemonError::from));
         }
         Ok(error) = not_joined => return Err(error),
-        name = signals.next() => tracing::info!(node = %access.node(), signal = name, "stopping"),
+        name = signals.next() => tracing::info!(node = %daemon.node(), signal = name, "stopping"),
     }
     stopping.send_replace(true);
     stop(&shards).await?;
-    tracing::info!(node = %access.node(), "stopped");
+    tracing::info!(node = %daemon.node(), "stopped");
     Ok(())
 }
 
 /// Starts one thread per pool, concurrently. The other shards wait for shard 0 on their own.
 fn start_shards(
-    settings: Settings,
+    settings: &Settings,
     metrics: &Metrics,
     joining: &Joining,
 ) -> Result<Vec<Shard>, DaemonError> {
     let cluster = settings.first().cluster;
-    let wirings = wirings(cluster, settings.numbers.iter().copied());
+    let wirings = wirings(cluster, settings.disks.iter().map(|disk| disk.shard));
     let start = |(config, wiring): (_, ShardWiring)| {
         let recorder = metrics.of_shard(wiring.shard());
         let joining = joining.clone();
         let node_id = async move { joining.until_known().await };
-        shard::start(config, wiring, recorder, node_id, settings.overcommit_percent)
+        shard::start(config, wiring, recorder, node_id, settings.file.volumes.overcommit_percent)
     };
-    settings.shards.into_iter().zip(wirings).map(start).collect()
+    settings.configs().cloned().zip(wirings).map(start).collect()
 }
 
 /// Logs when a shard starts serving. Logs and reports the failure of any shard other than 0.
-async fn tell(shard: Shard, access: Access) {
-    let node = access.joining.until_known().await;
+async fn tell(shard: Shard, daemon: Daemon) {
+    let node = daemon.joining.until_known().await;
     let is_first = shard.id() == ShardId(0);
     let id = shard.id();
     match shard.until_started().await {
@@ -225,7 +217,7 @@ async fn tell(shard: Shard, access: Access) {
                 for good, abandon its pool with `ballastctl pool replace`; if it is new, run \
                 `ballastd format --shard`");
         }
-        report_ended(access.first(), id).await;
+        report_ended(&daemon.shards[0], id).await;
     }
 }
 
@@ -277,7 +269,7 @@ fn listen_locally(settings: &Settings) -> Result<Option<UnixListener>, DaemonErr
             problem,
         })
     };
-    match &settings.local {
+    match &settings.file.listen.local {
         Some(path) => (path != Path::new("")).then(|| listen(path)).transpose(),
         None if settings.tls.is_some() => {
             let listener = listen(Path::new(ballast_api::LOCAL_SOCKET));
@@ -291,9 +283,9 @@ fn listen_locally(settings: &Settings) -> Result<Option<UnixListener>, DaemonErr
 
 async fn listen(
     purpose: &'static str,
-    address: Option<&Address>,
+    address: Option<&TcpAddress>,
 ) -> Result<Option<TcpListener>, DaemonError> {
-    let Some(address) = address else { return Ok(None) };
+    let Some(TcpAddress(address)) = address else { return Ok(None) };
     match TcpListener::bind(address.to_string()).await {
         Ok(listener) => Ok(Some(listener)),
         Err(problem) => Err(DaemonError::Listen { purpose, address: address.to_string(), problem }),

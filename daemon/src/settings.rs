@@ -21,10 +21,8 @@ use ballast_node::{RaftSettings, Reads};
 use crate::address::{ListenAddress, TcpAddress, peer_listener, resolve};
 use crate::cli::Overrides;
 use crate::config::{
-    ConfigError, ConfigFile, DiskEntry, Leases, Log, Moves, NodeEntry, RaftTimes, ReadPolicy,
-    Volumes,
+    ConfigError, ConfigFile, DiskEntry, Leases, Moves, NodeEntry, RaftTimes, ReadPolicy, Volumes,
 };
-use crate::keys::KeysTable;
 use crate::limits::{
     READ_CACHE_BYTES_MAX, REQUEST_MEMORY_BYTES_MAX, REQUEST_MEMORY_BYTES_MIN, SCRUB_DAYS,
 };
@@ -62,31 +60,25 @@ pub struct NewPool {
     pub unmatched: Option<String>,
 }
 
+/// One of the node's disks or pool files, with the shard that runs it.
+#[derive(Clone, Debug)]
+pub struct Disk {
+    pub shard: ShardId,
+    /// What the shard needs. Those of a node differ in their pools.
+    pub config: NodeConfig,
+    pub new: NewPool,
+    /// If the file gives one.
+    pub class: Option<DiskClass>,
+}
+
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// What each shard of the node needs, shard 0 first; they differ in their pools.
-    pub shards: Vec<NodeConfig>,
-    /// The number of each of `shards`, ascending. There may be gaps.
-    pub numbers: Vec<ShardId>,
-    /// How each shard's pool is made, if it is missing.
-    pub new_pools: Vec<NewPool>,
-    /// The class of each shard's disk, if the file gives one.
-    pub classes: Vec<Option<DiskClass>>,
-    /// Whether pools may be formatted in memory.
-    pub is_volatile: bool,
-    pub grpc: Option<Address>,
-    /// Where root administers the node, if the file says so. Empty for nowhere.
-    pub local: Option<PathBuf>,
+    /// Sorted by their shards, from 0. There may be gaps.
+    pub disks: Vec<Disk>,
     /// Its certificate's folder, and who needs one.
     pub tls: Option<Tls>,
-    /// Whether the file says that the node is meant to have no certificate.
-    pub is_insecure: bool,
-    pub keys: KeysTable,
-    pub metrics: Option<Address>,
-    pub log: Log,
-    pub lock_memory: bool,
-    /// The limit on provisioned volume size, in percent of pool capacity; `None` for no limit.
-    pub overcommit_percent: Option<u64>,
+    /// For what the shards' configurations do not have.
+    pub file: ConfigFile,
 }
 
 impl Settings {
@@ -107,19 +99,19 @@ impl Settings {
             Some(join) => joining_node(&file, join)?,
             None => listed_node(&file)?,
         };
-        let (pools, new_pools) = disks(&file)?;
+        let pools = disks(&file)?;
         let classes = classes(&file, pools.len())?;
         let tls = Tls::of(&file)?;
         let allows_plain = file.insecure || file.tls.as_ref().is_some_and(|tls| !tls.require);
         if file.keys.vault.as_ref().is_some_and(|vault| !vault.has_url()) {
             return setting("keys.vault.address", "is no URL: write https://HOST:8200");
         }
-        node.labels = labels(file.labels)?;
+        node.labels = labels(file.labels.clone())?;
         crate::logging::check_level(&file.log.level).or_else(|why| setting("log.level", why))?;
         node.version = ballast_version::VERSION;
-        node.peer_listen = file.listen.peer.map(|address| address.0);
-        node.nbd_listen = file.listen.nbd.into_iter().map(|address| address.0).collect();
-        node.nvme_listen = file.listen.nvme.map(|address| address.0);
+        node.peer_listen = file.listen.peer.clone().map(|address| address.0);
+        node.nbd_listen = file.listen.nbd.iter().map(|address| address.0.clone()).collect();
+        node.nvme_listen = file.listen.nvme.clone().map(|address| address.0);
         node.raft = raft(&file.raft)?;
         set_moves(&mut node, file.moves)?;
         set_volumes(&mut node, file.volumes)?;
@@ -133,39 +125,24 @@ impl Settings {
         }
         node.request_memory = request_memory(file.memory.requests, pools.len())?;
         node.read_cache = read_cache(file.memory.read_cache)?;
-        let [grpc, metrics] =
-            [file.listen.grpc, file.listen.metrics].map(|address| Some(address?.0));
-        node.exposure = exposure(&node, grpc.as_ref(), allows_plain);
-        let shard = |pool| NodeConfig { pool, ..node.clone() };
-        let numbers = (0..).map(ShardId).take(pools.len()).collect();
-        let shards = pools.into_iter().map(shard).collect();
-        let overcommit_percent = file.volumes.overcommit_percent;
-        if let Some(percent) = overcommit_percent {
+        let grpc = file.listen.grpc.as_ref().map(|address| &address.0);
+        node.exposure = exposure(&node, grpc, allows_plain);
+        if let Some(percent) = file.volumes.overcommit_percent {
             check_number("volumes.overcommit_percent", percent, 1..=OVERCOMMIT_PERCENT_MAX)?;
         }
-        let (local, log, lock_memory) = (file.listen.local, file.log, file.memory.lock);
-        Ok(Self {
-            shards,
-            numbers,
-            new_pools,
-            classes,
-            is_volatile: file.volatile,
-            grpc,
-            local,
-            tls,
-            is_insecure: file.insecure,
-            keys: file.keys,
-            metrics,
-            log,
-            lock_memory,
-            overcommit_percent,
-        })
+        let disks = (0..).zip(pools).zip(classes).map(|((shard, (pool, new)), class)| Disk {
+            shard: ShardId(shard),
+            config: NodeConfig { pool, ..node.clone() },
+            new,
+            class,
+        });
+        Ok(Self { disks: disks.collect(), tls, file })
     }
 
     /// Checks what depends on the machine that the node runs on.
     pub fn check_machine(&self, memory_bytes: u64) -> Result<(), ConfigError> {
-        let requests: usize = self.shards.iter().map(|shard| shard.request_memory).sum();
-        let caches: usize = self.shards.iter().map(|shard| shard.read_cache).sum();
+        let requests: usize = self.configs().map(|shard| shard.request_memory).sum();
+        let caches: usize = self.configs().map(|shard| shard.read_cache).sum();
         let has = format!("and this machine has {}MiB: use less", memory_bytes >> 20);
         if requests as u64 > memory_bytes {
             return setting(REQUESTS, format!("is {}, {has}", Size(requests as u64)));
@@ -185,34 +162,29 @@ impl Settings {
     pub fn read_certificate(&mut self) -> Result<(), ConfigError> {
         let Some(tls) = &self.tls else { return Ok(()) };
         let security = Arc::new(tls.open(self.first())?);
-        self.shards.iter_mut().for_each(|shard| shard.security = security.clone());
+        self.disks.iter_mut().for_each(|disk| disk.config.security = security.clone());
         Ok(())
     }
 
     /// Refuses to set up a new node that would admit anybody, unless the file asks for that. Nodes
     /// that exist start without this check, so that an update stops none.
     pub fn check_is_secured(&self) -> Result<(), ConfigError> {
-        if self.tls.is_some() || self.is_insecure { Ok(()) } else { Err(crate::tls::missing()) }
+        if self.tls.is_some() || self.file.insecure { Ok(()) } else { Err(crate::tls::missing()) }
     }
 
     /// Gives a node with `join` its id, which is 0 until then.
     pub fn set_id(&mut self, node: NodeId) {
-        self.shards = self.shards.iter().map(|shard| shard.with_id(node)).collect();
+        self.disks.iter_mut().for_each(|disk| disk.config = disk.config.with_id(node));
     }
 
-    /// Gives the disks these shards, and sorts them by that.
-    pub fn set_numbers(&mut self, numbers: &[ShardId]) {
-        fn sorted<T: Clone>(all: &[T], numbers: &[ShardId]) -> Vec<T> {
-            BTreeMap::from_iter(numbers.iter().zip(all)).into_values().cloned().collect()
-        }
-        self.shards = sorted(&self.shards, numbers);
-        self.new_pools = sorted(&self.new_pools, numbers);
-        self.classes = sorted(&self.classes, numbers);
-        self.numbers = sorted(numbers, numbers);
+    /// Gives the disks at these places these shards, and sorts all disks by their shards.
+    pub fn set_shards(&mut self, shards: impl IntoIterator<Item = (usize, ShardId)>) {
+        shards.into_iter().for_each(|(place, shard)| self.disks[place].shard = shard);
+        self.disks.sort_by_key(|disk| disk.shard);
     }
 
-    pub fn numbered(&self) -> impl Iterator<Item = (ShardId, &NodeConfig)> {
-        self.numbers.iter().copied().zip(&self.shards)
+    pub fn configs(&self) -> impl Iterator<Item = &NodeConfig> {
+        self.disks.iter().map(|disk| &disk.config)
     }
 
     pub fn name_nodes(&self) {
@@ -223,7 +195,7 @@ impl Settings {
 
     /// Shard 0's configuration. Everything but the pool applies to the whole node.
     pub fn first(&self) -> &NodeConfig {
-        self.shards.first().expect("a checked node has a pool")
+        self.configs().next().expect("a checked node has a pool")
     }
 }
 
@@ -369,7 +341,6 @@ fn check_nodes(nodes: &[NodeEntry]) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// The node's pools, as the file lists them.
 fn pools(one: Option<PathBuf>, several: Option<Vec<PathBuf>>) -> Result<Vec<PathBuf>, ConfigError> {
     let (key, pools) = match (one, several) {
         (Some(pool), None) => ("pool", vec![pool]),
@@ -575,16 +546,16 @@ fn source_towards(peer: SocketAddr) -> Option<SocketAddr> {
 }
 
 /// The node's pools, as the file lists them, and how each is made.
-fn disks(file: &ConfigFile) -> Result<(Vec<PathBuf>, Vec<NewPool>), ConfigError> {
+fn disks(file: &ConfigFile) -> Result<Vec<(PathBuf, NewPool)>, ConfigError> {
     if file.disks.is_empty() {
         let pools = pools(file.pool.clone(), file.pools.clone())?;
-        return Ok(pools.into_iter().map(|pool| (pool, NewPool::default())).unzip());
+        return Ok(pools.into_iter().map(|pool| (pool, NewPool::default())).collect());
     }
     if file.pool.is_some() || file.pools.is_some() {
         return setting("disks", "takes the place of `pool` and `pools`: keep one or the other");
     }
-    let (paths, new) = file.disks.iter().map(disk).collect::<Result<_, _>>()?;
-    Ok((check_pools("disks", paths)?, new))
+    let (paths, new): (_, Vec<_>) = file.disks.iter().map(disk).collect::<Result<_, _>>()?;
+    Ok(check_pools("disks", paths)?.into_iter().zip(new).collect())
 }
 
 /// The class that the file gives each of `pools` pools.
@@ -668,7 +639,8 @@ mod tests {
     #[test]
     fn a_disks_own_class_comes_before_the_nodes() {
         let first = "disk_class = \"HDD\"\n[[disks]]\npath = \"/a\"\nclass = \"ssd\"\n[[disks]]";
-        let classes = check("[[disks]]", first).unwrap().classes;
+        let classes =
+            Vec::from_iter(check("[[disks]]", first).unwrap().disks.iter().map(|disk| disk.class));
         assert_eq!(format!("{classes:?}"), "[Some(Ssd), Some(Hdd)]");
     }
 

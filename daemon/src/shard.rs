@@ -11,6 +11,7 @@ use ballast_control::server::{Job, ShardDown};
 use ballast_env::Env;
 use ballast_env::linux::LinuxShard;
 use ballast_node::config::NodeConfig;
+use ballast_node::error::StartNodeError;
 use ballast_node::shards::ShardWiring;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -151,8 +152,14 @@ pub fn start(
     let (stop, stopping) = watch::channel(false);
     let main = move || {
         let _recorder = metrics::set_default_local_recorder(&recorder);
-        let shard_run = ShardRun { queue, tell: tell.clone(), stopping, overcommit_percent };
-        let ran = run_here(async |env| shard_run.run(env, config, wiring, node_id).await);
+        let ran = run_here(async |env| {
+            let started = async {
+                let id = node_id.await;
+                let config = if config.lists_nodes() { config } else { config.with_id(id) };
+                ballast_control::start(env, config, wiring, overcommit_percent).await
+            };
+            serve(started, queue, &tell, stopping).await
+        });
         let last = match ran.flatten() {
             Ok(()) => Condition::Stopped,
             Err(error) => Condition::Ended(Arc::new(error)),
@@ -172,59 +179,45 @@ pub fn start(
     Ok(Shard { id, jobs, condition, stop })
 }
 
-struct ShardRun {
-    queue: mpsc::Receiver<Job>,
-    tell: watch::Sender<Condition>,
-    stopping: watch::Receiver<bool>,
-    overcommit_percent: Option<u64>,
-}
-
-impl ShardRun {
-    async fn run(
-        mut self,
-        env: Env,
-        config: NodeConfig,
-        wiring: ShardWiring,
-        node_id: impl Future<Output = NodeId>,
-    ) -> Result<(), DaemonError> {
-        let started = async {
-            let id = node_id.await;
-            let config = if config.lists_nodes() { config } else { config.with_id(id) };
-            ballast_control::start(env, config, wiring, self.overcommit_percent).await
-        };
-        let node = tokio::select! {
+/// Runs the jobs of the `queue` on the node, once it has `started`.
+async fn serve(
+    started: impl Future<Output = Result<Node, StartNodeError>>,
+    mut queue: mpsc::Receiver<Job>,
+    tell: &watch::Sender<Condition>,
+    mut stopping: watch::Receiver<bool>,
+) -> Result<(), DaemonError> {
+    let node = tokio::select! {
+        biased;
+        node = started => node?,
+        _ = stopping.wait_for(|&stop| stop) => return Ok(()),
+    };
+    tell.send_replace(Condition::Serving);
+    let mut failure = node.failure();
+    loop {
+        tokio::select! {
             biased;
-            node = started => node?,
-            _ = self.stopping.wait_for(|&stop| stop) => return Ok(()),
-        };
-        self.tell.send_replace(Condition::Serving);
-        let mut failure = node.failure();
-        loop {
-            tokio::select! {
-                biased;
-                _ = self.stopping.wait_for(|&stop| stop) => break,
-                failed = failure.wait_for(Option::is_some) => {
-                    let reason = match failed {
-                        Ok(reason) => reason.as_ref().map_or_default(ToString::to_string),
-                        Err(_) => "the pool was closed".to_owned(),
-                    };
-                    node.admin().report_failure().await;
-                    // Publish the state now: the failed disk may delay the thread's exit.
-                    let error = Arc::new(DaemonError::NodeEnded(reason));
-                    self.tell.send_replace(Condition::Ended(error));
-                    // Skip the graceful stop: requests in flight must end in connection errors, not
-                    // in replies from a node that has lost its disk.
-                    return Ok(());
-                }
-                job = self.queue.recv() => match job {
-                    Some(job) => drop(tokio::task::spawn_local(job(node.clone()))),
-                    None => break,
-                },
+            _ = stopping.wait_for(|&stop| stop) => break,
+            failed = failure.wait_for(Option::is_some) => {
+                let reason = match failed {
+                    Ok(reason) => reason.as_ref().map_or_default(ToString::to_string),
+                    Err(_) => "the pool was closed".to_owned(),
+                };
+                node.admin().report_failure().await;
+                // Publish the state now: the failed disk may delay the thread's exit.
+                let error = Arc::new(DaemonError::NodeEnded(reason));
+                tell.send_replace(Condition::Ended(error));
+                // Skip the graceful stop: requests in flight must end in connection errors, not
+                // in replies from a node that has lost its disk.
+                return Ok(());
             }
+            job = queue.recv() => match job {
+                Some(job) => drop(tokio::task::spawn_local(job(node.clone()))),
+                None => break,
+            },
         }
-        self.tell.send_replace(Condition::Stopping);
-        drop(self.queue);
-        node.stop().await;
-        Ok(())
     }
+    tell.send_replace(Condition::Stopping);
+    drop(queue);
+    node.stop().await;
+    Ok(())
 }

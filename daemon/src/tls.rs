@@ -1,6 +1,5 @@
 //! A node's certificate: reads it at the start, and follows its renewals.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,15 +9,13 @@ use ballast_secure::limits::REREAD_SECONDS;
 use ballast_secure::{AUDIT, Certificates, Certified, Files, Role};
 use ipnet::IpNet;
 
-use crate::config::{ConfigError, ConfigFile, HostsNeed};
+use crate::config::{ConfigError, ConfigFile, HostsNeed, TlsTable};
 
 /// The table `[tls]`, checked.
 #[derive(Clone, Debug)]
 pub struct Tls {
-    dir: PathBuf,
-    require: bool,
+    table: TlsTable,
     plain_hosts: Vec<IpNet>,
-    takes_secrets: bool,
 }
 
 fn wrong(setting: &'static str, problem: impl Into<String>) -> ConfigError {
@@ -48,20 +45,14 @@ impl Tls {
                 .map_err(|_| wrong("tls.plain_hosts", format!("has {text:?}: write 10.0.5.0/24")))
         };
         let plain_hosts = table.plain_hosts.iter().map(network).collect::<Result<_, _>>()?;
-        let takes_secrets = table.hosts == HostsNeed::Authenticated;
-        Ok(Some(Self {
-            dir: table.dir.clone(),
-            require: table.require,
-            plain_hosts,
-            takes_secrets,
-        }))
+        Ok(Some(Self { table: table.clone(), plain_hosts }))
     }
 
     /// Reads the certificate, which must be this node's.
     pub fn open(&self, node: &NodeConfig) -> Result<Security, ConfigError> {
-        let unusable = |problem| wrong("tls.dir", format!("is {}: {problem}", self.dir.display()));
-        let certificates =
-            Certificates::open(&self.dir).map_err(|error| unusable(error.to_string()))?;
+        let &TlsTable { ref dir, require, hosts, .. } = &self.table;
+        let unusable = |problem| wrong("tls.dir", format!("is {}: {problem}", dir.display()));
+        let certificates = Certificates::open(dir).map_err(|error| unusable(error.to_string()))?;
         let Certified { cluster, identity, .. } = certificates.own();
         let name = &node.own().expect("the settings are checked").name;
         if cluster != node.cluster {
@@ -77,10 +68,11 @@ impl Tls {
                  issue node {name}`, or correct `name` before the node joins"
             )));
         }
-        if let Some(warning) = Files::warning(&self.dir) {
+        if let Some(warning) = Files::warning(dir) {
             tracing::warn!("{warning}");
         }
-        let Self { require, plain_hosts, takes_secrets, .. } = self.clone();
+        let plain_hosts = self.plain_hosts.clone();
+        let takes_secrets = hosts == HostsNeed::Authenticated;
         Ok(Security::new(TlsConfig { certificates, require, plain_hosts, takes_secrets }))
     }
 }

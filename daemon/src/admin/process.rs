@@ -2,19 +2,22 @@
 //! while they do not serve.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_block::{NodeId, ShardId};
 use ballast_control::Node;
 use ballast_control::server::{Job, Process, ShardDown};
 use ballast_node::groups::Cover;
+use ballast_node::security::Security;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
-use crate::access::Access;
-use crate::log_tail;
+use crate::joining::Joining;
+use crate::logging;
 use crate::prometheus::Metrics;
+use crate::shard::Shard;
 
 /// How often a new cluster is polled until it can be used.
 const START_POLL: Duration = Duration::from_millis(50);
@@ -22,22 +25,42 @@ const START_POLL: Duration = Duration::from_millis(50);
 /// Longest wait for a shard's diagnostics. Its disk may hang.
 const SHARD_MAX: Duration = Duration::from_secs(3);
 
+/// How the gRPC and HTTP listeners reach the node.
+#[derive(Clone)]
 pub struct Daemon {
-    pub access: Access,
+    /// Shard 0 comes first, and is a member of the cluster group.
+    pub shards: Arc<[Shard]>,
+    /// The node's id, or its wait for one.
+    pub joining: Joining,
+    /// Who may connect.
+    pub security: Arc<Security>,
+    /// Whether the node was asked to stop.
+    pub stopping: watch::Receiver<bool>,
     /// For support bundles. A setting that is a secret must hide itself from `Debug`.
-    pub settings: String,
+    pub settings: Arc<str>,
     pub metrics: Metrics,
     /// The listeners' runtime.
     pub runtime: Handle,
 }
 
+impl Daemon {
+    /// The node's id; 0 while it waits to join.
+    pub fn node(&self) -> NodeId {
+        self.joining.id().unwrap_or_default()
+    }
+
+    pub async fn metrics_page(&self) -> String {
+        self.metrics.render(&self.shards, || self.node(), &self.security).await
+    }
+}
+
 impl Process for Daemon {
     fn shards(&self) -> Vec<(ShardId, Result<(), ShardDown>)> {
-        self.access.shards.iter().map(|shard| (shard.id(), shard.check_serves())).collect()
+        self.shards.iter().map(|shard| (shard.id(), shard.check_serves())).collect()
     }
 
     fn run_on(&self, id: ShardId, job: Job) -> BoxFuture<'_, Result<(), ShardDown>> {
-        let shard = self.access.shards.iter().find(|shard| shard.id() == id);
+        let shard = self.shards.iter().find(|shard| shard.id() == id);
         Box::pin(shard.expect("the server names only the shards that there are").ask(job))
     }
 
@@ -58,21 +81,21 @@ impl Process for Daemon {
     }
 
     fn check_serves(&self) -> Result<(), String> {
-        self.access.joining.id()?;
-        let serves = self.access.first().is_serving() && !*self.access.stopping.borrow();
+        self.joining.id()?;
+        let serves = self.shards[0].is_serving() && !*self.stopping.borrow();
         serves.ok_or_else(|| "the node is starting or stopping: try again".to_owned())
     }
 
     fn membership(&self) -> (NodeId, bool) {
-        (self.access.node(), self.access.joining.waits())
+        (self.node(), self.joining.waits())
     }
 
     /// The request's timeout bounds the wait.
     fn create_cluster(&self) -> BoxFuture<'_, Result<bool, String>> {
         Box::pin(async {
-            let is_new = self.access.joining.create_cluster().await?;
+            let is_new = self.joining.create_cluster().await?;
             let is_ready = async |node: Node| node.admin().is_ready();
-            while is_new && !self.access.first().ask(is_ready).await.unwrap_or(false) {
+            while is_new && !self.shards[0].ask(is_ready).await.unwrap_or(false) {
                 tokio::time::sleep(START_POLL).await;
             }
             Ok(is_new)
@@ -84,7 +107,7 @@ impl Process for Daemon {
         let describe = async |node: Node| {
             format!("{:?}\n{:?}", node.recovery(), node.admin().report(Cover::All))
         };
-        let shards = join_all(self.access.shards.iter().map(|shard| async move {
+        let shards = join_all(self.shards.iter().map(|shard| async move {
             let text = match tokio::time::timeout(SHARD_MAX, shard.ask(describe)).await {
                 Ok(answer) => answer.unwrap_or_else(|down| down.to_string()),
                 Err(_) => "it does not answer".to_owned(),
@@ -93,9 +116,9 @@ impl Process for Daemon {
         }));
         Box::pin(async {
             let mut parts = BTreeMap::from_iter(shards.await);
-            parts.insert("settings".to_owned(), self.settings.clone());
-            parts.insert("metrics".to_owned(), self.metrics.render(&self.access).await);
-            parts.insert("log".to_owned(), log_tail::text());
+            parts.insert("settings".to_owned(), self.settings.to_string());
+            parts.insert("metrics".to_owned(), self.metrics_page().await);
+            parts.insert("log".to_owned(), logging::tail());
             parts
         })
     }

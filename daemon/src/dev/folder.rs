@@ -26,7 +26,7 @@ use crate::disk::Medium;
 use crate::error::DaemonError;
 use crate::pool::{self, Making};
 use crate::process::wall_ms;
-use crate::settings::Settings;
+use crate::settings::{Disk, Settings};
 use crate::size::Size;
 
 /// `dev.json`.
@@ -107,7 +107,7 @@ pub type Held = Flock<File>;
 
 #[derive(Clone, Debug)]
 pub struct Folder {
-    path: PathBuf,
+    pub path: PathBuf,
 }
 
 pub fn random_bytes<const N: usize>() -> Result<[u8; N], DaemonError> {
@@ -211,8 +211,8 @@ impl Folder {
     }
 
     fn make_pool(&self, id: u32, shard: ShardId, size: Size) -> Result<String, DaemonError> {
-        let shards = self.settings(id)?.shards;
-        let config = shards.get(shard.0 as usize).ok_or_else(|| {
+        let disks = self.settings(id)?.disks;
+        let Disk { config, .. } = disks.get(shard.0 as usize).ok_or_else(|| {
             let file = self.config_path(id);
             DaemonError::Dev(format!("{} names no pool for {shard}", file.display()))
         })?;
@@ -226,10 +226,6 @@ impl Folder {
 
     pub fn settings(&self, id: u32) -> Result<Settings, DaemonError> {
         Ok(Settings::load(&self.config_path(id), &Overrides::default())?)
-    }
-
-    pub fn path(&self) -> &Path {
-        &self.path
     }
 
     pub fn node_path(&self, id: u32) -> PathBuf {
@@ -328,7 +324,7 @@ const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(8760);
 /// Renews all certificates at every start, so none expires. Makes the CA if it is missing.
 fn issue_certificates(folder: &Folder, cluster: &Description) -> Result<(), CertificateError> {
     let Some(admin) = &cluster.tls_dir else { return Ok(()) };
-    let (ca, issued) = (folder.path().join("ca"), wall_ms() / 1000);
+    let (ca, issued) = (folder.path.join("ca"), wall_ms() / 1000);
     if !ca.exists() {
         Authority::new(cluster.cluster, Key::generate()?, issued)?.write(&ca)?;
     }
@@ -350,7 +346,7 @@ fn issue_certificates(folder: &Folder, cluster: &Description) -> Result<(), Cert
 
 /// Makes the wrapping key's directory and the nodes' links to it, where they are missing.
 fn share_key(folder: &Folder, cluster: &Description) -> Result<(), DaemonError> {
-    let keys = folder.path().join("keys");
+    let keys = folder.path.join("keys");
     if !keys.exists() {
         write_new_key(&keys, DEFAULT_KEY).map_err(|error| DaemonError::Dev(error.to_string()))?;
     }
@@ -367,8 +363,8 @@ mod tests {
 
     #[test]
     fn only_an_empty_folder_is_taken() {
-        let path = std::env::temp_dir().join(format!("ballastd-folder-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&path);
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("cluster");
         assert!(Folder::find(&path).unwrap().is_none());
         fs::create_dir_all(&path).unwrap();
         assert!(Folder::find(&path).unwrap().is_none());
@@ -383,6 +379,5 @@ mod tests {
         drop(first);
         made.change(|description| description.nodes[1].pid = Some(7)).unwrap();
         assert_eq!(made.read().unwrap().nodes[1].pid, Some(7));
-        fs::remove_dir_all(&path).unwrap();
     }
 }

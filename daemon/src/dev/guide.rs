@@ -14,7 +14,7 @@ pub fn text(folder: &Folder, description: &Description, has_worker: bool) -> Str
     let (ballastd, ballastctl) = (quoted(&program), near("ballastctl"));
     let tls_dir = description.tls_dir.as_ref().map(|dir| quoted(dir));
     let ballastctl = tls_dir.iter().fold(ballastctl, |line, dir| format!("{line} --tls-dir {dir}"));
-    let data = quoted(folder.path());
+    let data = quoted(&folder.path);
     let count = description.nodes.len();
     let nodes = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
     let pools = match description.pools_per_node {

@@ -3,7 +3,6 @@
 //! Owns the folder (`folder`), its ports (`ports`), the processes (`supervise`, `node`) and what
 //! is printed (`guide`). For development and tests: everything listens on 127.0.0.1 only.
 
-mod client;
 mod folder;
 mod guide;
 pub mod node;
@@ -100,7 +99,6 @@ pub fn run(arguments: &DevArguments) -> Result<(), DaemonError> {
     let plan = Plan {
         folder,
         volumes,
-        replicas: replicas_among(description.nodes.len()),
         respawn: arguments.respawn,
         log_level: arguments.log_level.clone(),
         is_new,

@@ -31,9 +31,9 @@ pub fn run(arguments: &DevNodeArguments) -> Result<(), DaemonError> {
     if let Some(level) = &arguments.log_level {
         logging::check_level(level)
             .map_err(|problem| DaemonError::Usage(format!("--log-level: {problem}")))?;
-        settings.log.level.clone_from(level);
+        settings.file.log.level.clone_from(level);
     }
-    logging::start(&settings.log);
+    logging::start(&settings.file.log);
     let Some(_running) = folder.lock_node(id)? else {
         let pid = known.pid.map_or("another process".to_owned(), |pid| format!("process {pid}"));
         return Err(DaemonError::Dev(format!(

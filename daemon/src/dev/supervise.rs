@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use ballast_api::{Client, v1 as api};
+use ballast_secure::Certificates;
 use futures_util::FutureExt;
 use futures_util::future::select_all;
 use nix::sys::signal::{Signal, kill};
@@ -14,7 +16,7 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
 use super::folder::{Description, Folder, VolumeDescription};
-use super::{WantedVolume, client, guide, worker};
+use super::{WantedVolume, guide, replicas_among, worker};
 use crate::error::DaemonError;
 use crate::run::EndSignals;
 use crate::size::Size;
@@ -23,6 +25,7 @@ use crate::size::Size;
 const READY_MAX: Duration = Duration::from_mins(1);
 /// Longest that the nodes may take to stop: a little more than a node gives itself.
 const STOP_MAX: Duration = Duration::from_secs(20);
+const QUESTION_MAX: Duration = Duration::from_secs(40);
 const POLL: Duration = Duration::from_millis(100);
 /// Before a node that died is started again.
 const RESPAWN_PAUSE: Duration = Duration::from_secs(1);
@@ -34,7 +37,6 @@ const LOG_LINES_SHOWN: usize = 10;
 pub struct Plan {
     pub folder: Folder,
     pub volumes: Vec<WantedVolume>,
-    pub replicas: u32,
     pub respawn: bool,
     pub log_level: String,
     /// Whether this is the cluster's first start.
@@ -108,7 +110,7 @@ impl Plan {
         let mut command = Command::new(&program);
         command
             .args(["dev-node", "--data"])
-            .arg(self.folder.path())
+            .arg(&self.folder.path)
             .args(["--id", &id.to_string()])
             .args(["--log-level", &self.log_level])
             .args(["--supervisor", &std::process::id().to_string()])
@@ -129,7 +131,7 @@ impl Plan {
         loop {
             let mut ready = 0;
             for node in &description.nodes {
-                ready += usize::from(client::if_ready(description, &node.grpc).await.is_some());
+                ready += usize::from(client_if_ready(description, &node.grpc).await.is_some());
             }
             let dead = self.dead(children)?;
             // An existing cluster may start with only a majority of its nodes.
@@ -139,7 +141,7 @@ impl Plan {
             if dead.len() > (all - 1) / 2 || Instant::now() > end {
                 return Err(DaemonError::Dev(format!(
                     "the cluster did not come up: {ready} of {all} nodes are ready; see {}",
-                    self.folder.path().join("node-*/log").display()
+                    self.folder.path.join("node-*/log").display()
                 )));
             }
             sleep(POLL).await;
@@ -174,20 +176,30 @@ impl Plan {
     async fn make_volumes(&self, description: &Description) -> Result<(), DaemonError> {
         let mut client = None;
         for node in &description.nodes {
-            client = client::if_ready(description, &node.grpc).await;
+            client = client_if_ready(description, &node.grpc).await;
             if client.is_some() {
                 break;
             }
         }
         let client = client.ok_or_else(|| DaemonError::Dev("no node answers any more".into()))?;
-        let existing = client::volumes(&client).await?;
+        let existing = list_volumes(&client).await?;
         let mut wanted = self.volumes.clone();
         if wanted.is_empty() && existing.is_empty() && description.volumes.is_empty() {
             wanted.push(WantedVolume { name: "demo".into(), size: Size(1 << 30) });
         }
         for volume in &wanted {
             match existing.iter().find(|known| known.name == volume.name) {
-                None => client::create(&client, volume, self.replicas).await?,
+                None => {
+                    let (name, size_bytes) = (volume.name.clone(), volume.size.0);
+                    let replicas = replicas_among(description.nodes.len());
+                    let request = api::CreateVolumeRequest {
+                        name,
+                        size_bytes,
+                        replicas,
+                        ..Default::default()
+                    };
+                    client.create_volume(request).await.map_err(refused("create a volume"))?;
+                }
                 Some(known) if known.size_bytes != volume.size.0 => eprintln!(
                     "ballastd: volume {} exists with {} bytes and is left as it is",
                     volume.name, known.size_bytes
@@ -196,7 +208,7 @@ impl Plan {
             }
         }
         let nbd = description.nodes.first().map_or_default(|node| node.nbd.clone());
-        let volumes = client::volumes(&client).await?;
+        let volumes = list_volumes(&client).await?;
         let volumes = volumes.into_iter().map(|volume| VolumeDescription {
             nbd: format!("{nbd}/{}", volume.name),
             name: volume.name,
@@ -283,6 +295,24 @@ impl Plan {
             }
         }
     }
+}
+
+/// A client of the node at `grpc`, if that says that it is ready.
+async fn client_if_ready(cluster: &Description, grpc: &str) -> Option<Client> {
+    let own = cluster.tls_dir.as_deref().map(Certificates::open).transpose().ok()?;
+    let client = Client::with_certificates([grpc], own).ok()?.with_call_timeout(QUESTION_MAX);
+    client.health(api::HealthRequest {}).await.ok()?.ready.then_some(client)
+}
+
+/// All volumes that are not being deleted.
+async fn list_volumes(client: &Client) -> Result<Vec<api::Volume>, DaemonError> {
+    let mut volumes = client.all_volumes().await.map_err(refused("list volumes"))?;
+    volumes.retain(|volume| volume.phase != i32::from(api::VolumePhase::Deleting));
+    Ok(volumes)
+}
+
+fn refused(action: &'static str) -> impl FnOnce(tonic::Status) -> DaemonError {
+    move |status| DaemonError::Dev(format!("can't {action}: {}", status.message()))
 }
 
 async fn next_event(

@@ -32,13 +32,13 @@ pub fn program() -> Option<PathBuf> {
 }
 
 fn command(program: &Path, folder: &Folder, name: &str) -> Result<Command, DaemonError> {
-    let log = folder.path().join(LOG);
+    let log = folder.path.join(LOG);
     let opened = File::options().create(true).append(true).open(&log);
     let (out, err) = opened
         .and_then(|file| Ok((file.try_clone()?, file)))
         .map_err(DaemonError::file("open", &log))?;
     let mut command = Command::new(program);
-    command.args([name, "--config"]).arg(folder.path().join(CONFIG_FILE));
+    command.args([name, "--config"]).arg(folder.path.join(CONFIG_FILE));
     command.env_remove("BALLAST_TLS_DIR").stdin(Stdio::null()).stdout(out).stderr(err);
     Ok(command)
 }
@@ -46,11 +46,11 @@ fn command(program: &Path, folder: &Folder, name: &str) -> Result<Command, Daemo
 /// Makes the repository if this is its first start. The key comes first, and later starts take it
 /// for a sign that the rest is there.
 pub fn make_repository(program: &Path, folder: &Folder) -> Result<(), DaemonError> {
-    let config = folder.path().join(CONFIG_FILE);
+    let config = folder.path.join(CONFIG_FILE);
     if !config.exists() {
         fs::write(&config, CONFIG).map_err(DaemonError::file("write", &config))?;
     }
-    if !folder.path().join("backup.key").exists() {
+    if !folder.path.join("backup.key").exists() {
         // If it fails, the worker's log says so, and the cluster is of use without backups.
         command(program, folder, "init")?.status().map_err(DaemonError::file("start", program))?;
     }
@@ -85,7 +85,7 @@ pub async fn tell_if_failed(worker: Option<&mut Child>, folder: &Folder) -> ! {
         eprintln!(
             "ballastd: the backup worker has ended ({status}), and jobs wait until the next start: \
              see {}",
-            folder.path().join(LOG).display()
+            folder.path.join(LOG).display()
         );
     }
     std::future::pending().await

@@ -3,7 +3,6 @@
 
 mod claim;
 pub mod disks;
-mod matching;
 
 use std::path::Path;
 use std::sync::mpsc;
@@ -95,7 +94,7 @@ impl Joining {
 /// A node's settings, with the disks that its patterns lead to on this machine, and their shards.
 pub fn load(path: &Path, overrides: &Overrides) -> Result<Settings, ConfigError> {
     let mut settings = Settings::load(path, overrides)?;
-    matching::choose_disks(&mut settings);
+    disks::choose_disks(&mut settings.disks);
     numbering::number_disks(&mut settings)?;
     Ok(settings)
 }
@@ -103,12 +102,12 @@ pub fn load(path: &Path, overrides: &Overrides) -> Result<Settings, ConfigError>
 /// Takes the id of a node with `join` from any of its pools. Returns whether it has an id.
 pub fn identify(settings: &mut Settings) -> bool {
     settings.first().lists_nodes()
-        || settings.shards.iter().find_map(disks::owner).map(|id| settings.set_id(id)).is_some()
+        || disks::any_owner(settings).map(|id| settings.set_id(id)).is_some()
 }
 
 /// Asks the cluster once for the ids of a first pool.
 pub fn ask(settings: &Settings) -> Result<Grant, DaemonError> {
-    let owner = settings.shards.iter().find_map(disks::owner);
+    let owner = disks::any_owner(settings);
     Ok(run_here(async |env| join::join(&env, settings.first(), owner).await)??)
 }
 
@@ -124,13 +123,12 @@ fn wait(
     let known = disks::further_owner(settings);
     // Before the cluster is asked, or it would list a node that never comes.
     let missing = disks::missing(settings);
-    if let Err(error) = missing.iter().try_for_each(|&shard| disks::check_is_empty(settings, shard))
-    {
+    if let Err(error) = missing.iter().try_for_each(|disk| disks::check_is_empty(settings, disk)) {
         let Some(id) = known else { return Err(error) };
         tracing::warn!(%error, "no new first pool can be made");
         return Ok(id);
     }
-    let by_itself = missing.iter().all(|&shard| settings.new_pools[shard].by_itself);
+    let by_itself = missing.iter().all(|disk| disk.new.by_itself);
     let mut has_met_cluster = false;
     let id = loop {
         let (why, may_stand_in) = match by_itself.then(|| ask(settings)) {
@@ -181,7 +179,7 @@ fn opens(config: &NodeConfig, id: NodeId, shard: ShardId) -> bool {
 }
 
 fn create(settings: &Settings, request: &Request) -> Result<(), DaemonError> {
-    if let Some(further) = settings.shards.iter().find(|config| disks::owner(config).is_some()) {
+    if let Some(further) = settings.configs().find(|config| disks::owner(config).is_some()) {
         let remedy =
             "this node can only join its cluster. If that never had a volume, empty the disk";
         return Err(DaemonError::OwnPool { path: further.pool.clone(), remedy: remedy.to_owned() });

@@ -186,11 +186,9 @@ mod tests {
     ) -> (Result<String, VaultError>, String) {
         let listener = TcpListener::bind((HOST, 0)).unwrap();
         let address = listener.local_addr().unwrap();
-        let name = format!("ballast-vault-{}-{}", std::process::id(), address.port());
-        let folder = std::env::temp_dir().join(name);
-        let (token_file, ca) = (folder.join("token"), folder.join("ca.pem"));
+        let folder = tempfile::tempdir().unwrap();
+        let (token_file, ca) = (folder.path().join("token"), folder.path().join("ca.pem"));
         let (config, trusted) = tls.unzip();
-        std::fs::create_dir(&folder).unwrap();
         std::fs::write(&token_file, "secret\n").unwrap();
         std::fs::write(&ca, trusted.unwrap_or_default()).unwrap();
         let reply = format!("HTTP/1.0 {head}\r\n\r\n{body}");
@@ -204,7 +202,6 @@ mod tests {
         let (address, key) = (format!("{scheme}://{address}/"), "ballast".to_owned());
         let vault = Vault { address, key, token_file, mount: transit(), ca: trusted.map(|_| ca) };
         let answer = vault.decrypt("vault:v1:abc").map(|text| text.to_string());
-        std::fs::remove_dir_all(folder).unwrap();
         (answer, server.join().unwrap())
     }
 
