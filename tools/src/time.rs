@@ -1,6 +1,11 @@
-//! Human-readable timestamps.
+use std::time::UNIX_EPOCH;
 
 use jiff::Timestamp;
+
+/// Milliseconds since 1970. Unlike the monotonic clock, this one goes on while a laptop sleeps.
+pub fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
+}
 
 /// Milliseconds since 1970 as `2026-01-31 23:59:59 UTC`.
 pub fn show_time(milliseconds: u64) -> String {

@@ -51,6 +51,18 @@ pub struct Changes {
     pub end: u64,
 }
 
+impl Changes {
+    /// Whether a run has that block, and up to where that is the same. No later call may name a
+    /// lower block.
+    pub fn at(&mut self, block: u64) -> (bool, u64) {
+        while self.runs.pop_front_if(|run| run.end <= block).is_some() {}
+        match self.runs.front() {
+            Some(run) if run.start <= block => (true, run.end),
+            next => (false, next.map_or(self.end, |run| run.start)),
+        }
+    }
+}
+
 /// Contents that do not change. No call names a block below one that an earlier call began at, and
 /// changes are asked for only from the end of the last ones on.
 #[allow(async_fn_in_trait, reason = "a backup runs on one thread")]
@@ -83,7 +95,8 @@ pub async fn back_up(
     }
     let mut wanted = Wanted::new(writer, since);
     let mut upload = Upload::new(writer, request.shape);
-    let mut plan = Plan::of(position..request.size.div_ceil(BLOCK_SIZE_U64));
+    let rest = position..request.size.div_ceil(BLOCK_SIZE_U64);
+    let mut plan = Plan { steps: VecDeque::new(), to_read: 0, rest };
     while let Some((Range { start: mut block, end }, reason)) =
         plan.next(&mut wanted, source).await?
     {
@@ -196,10 +209,6 @@ struct Plan {
 }
 
 impl Plan {
-    fn of(rest: Range<u64>) -> Self {
-        Self { steps: VecDeque::new(), to_read: 0, rest }
-    }
-
     async fn next<S: Source>(
         &mut self,
         wanted: &mut Wanted,
@@ -258,14 +267,10 @@ impl Wanted {
             self.changes = source.changes(block).await?;
             assert!(self.changes.end > block, "the source's changes do not advance");
         }
-        while self.changes.runs.front().is_some_and(|run| run.end <= block) {
-            self.changes.runs.pop_front();
-        }
-        let mut end = self.changes.end.min(self.known);
-        match self.changes.runs.front() {
-            Some(run) if run.start <= block => return Ok((end.min(run.end), Reason::Changed)),
-            Some(run) => end = end.min(run.start),
-            None => {}
+        let (is_changed, same) = self.changes.at(block);
+        let end = same.min(self.changes.end).min(self.known);
+        if is_changed {
+            return Ok((end, Reason::Changed));
         }
         let shown = self.merge.at(block).await?;
         let reason = match shown.by {

@@ -3,22 +3,24 @@
 //! A backup is the packs that were added up to it and not yet dropped. For each block the newest of
 //! them counts: that pack *shows* the block.
 
-use std::fmt;
 use std::ops::Range;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{ClusterId, VolumeId};
+use derive_more::Display;
 use uuid::Uuid;
 
 use crate::limits::HIDDEN_MS;
 use crate::names::{Generation, ObjectId};
 
 /// Who may add backups to a series.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Display)]
 pub enum Owner {
     /// Whoever imports an image under its name.
     #[default]
+    #[display("imported images")]
     Images,
+    #[display("volume {_1} of cluster {_0}")]
     Volume(ClusterId, VolumeId),
 }
 
@@ -62,7 +64,8 @@ pub struct Origin {
 }
 
 /// What writers have found of a backup so far.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
+#[display(rename_all = "lowercase")]
 pub enum State {
     /// Nothing speaks against it.
     Stored,
@@ -261,27 +264,6 @@ impl Catalog {
             !first.is_some_and(|number| pack.is_in(*number))
         };
         self.packs.extract_if(.., is_unused).map(|pack| pack.id).collect()
-    }
-}
-
-impl fmt::Display for State {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Stored => "stored",
-            Self::Suspect => "suspect",
-            Self::Doubted => "doubted",
-            Self::Incomplete => "incomplete",
-            Self::Deleted => "deleted",
-        })
-    }
-}
-
-impl fmt::Display for Owner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Images => f.write_str("imported images"),
-            Self::Volume(cluster, volume) => write!(f, "volume {volume} of cluster {cluster}"),
-        }
     }
 }
 

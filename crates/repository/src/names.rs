@@ -1,15 +1,15 @@
 //! The names of series, objects and keys. They have a fixed width, so text sorts as the numbers do.
 
-use std::fmt;
-
+use derive_more::Display;
 use uuid::Uuid;
 
 /// The backups of one volume.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display)]
 pub struct SeriesId(pub Uuid);
 
 /// One writer's turn at a series. The highest wins.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Display)]
+#[display("{number:08x}-{id:016x}")]
 pub struct Generation {
     /// One more than the highest that the writer saw.
     pub number: u32,
@@ -19,7 +19,8 @@ pub struct Generation {
 
 /// A catalog or a pack of a series.
 // The generation is spelt out because its padding would add 8 bytes to each of a million packs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display)]
+#[display("{}.{number:08x}", self.generation())]
 pub struct ObjectId {
     generation_number: u32,
     generation_id: u64,
@@ -27,7 +28,8 @@ pub struct ObjectId {
 }
 
 /// Names a key, and tells nothing about it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display)]
+#[display("{_0:016x}")]
 pub struct Fingerprint(pub(crate) u64);
 
 impl Generation {
@@ -89,30 +91,6 @@ impl Fingerprint {
     /// Takes only the spelling of `Display`.
     pub fn parse(text: &str) -> Option<Self> {
         u64::from_str_radix(text, 16).ok().map(Self).filter(|key| key.to_string() == text)
-    }
-}
-
-impl fmt::Display for Fingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
-
-impl fmt::Display for SeriesId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl fmt::Display for Generation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:08x}-{:016x}", self.number, self.id)
-    }
-}
-
-impl fmt::Display for ObjectId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{:08x}", self.generation(), self.number)
     }
 }
 

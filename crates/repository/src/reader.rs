@@ -1,12 +1,12 @@
 //! Reads a backup from its first block to its last. Never gives a block that it can't vouch for.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::ops::Range;
 
 use ballast_block::BLOCK_SIZE;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use bytes::Bytes;
+use derive_more::Display;
 
 use crate::catalog::Catalog;
 use crate::error::{Damage, Error, split_damage};
@@ -25,12 +25,13 @@ pub enum Piece {
     Lost(u64, Loss),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
 pub enum Loss {
-    /// The volume could not read them.
+    #[display("the volume could not read them for this backup")]
     Unreadable,
     Damaged(Damage),
-    /// No pack has them, so a writer has a bug.
+    /// A writer has a bug.
+    #[display("the catalog has no pack for them")]
     Uncovered,
 }
 
@@ -69,16 +70,6 @@ impl Piece {
             _ => None,
         };
         nth.map(|nth| nth as u64)
-    }
-}
-
-impl fmt::Display for Loss {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreadable => f.write_str("the volume could not read them for this backup"),
-            Self::Damaged(damage) => damage.fmt(f),
-            Self::Uncovered => f.write_str("the catalog has no pack for them"),
-        }
     }
 }
 

@@ -21,6 +21,7 @@ use crate::repository::Repository;
 use crate::sealed::seal_all;
 use crate::series::{Newest, catalogs};
 use crate::store::random;
+use crate::verify::Report;
 
 /// Catalogs that stay below a writer's own, for a reader that finds the newest damaged.
 const OLD_CATALOGS: usize = 7;
@@ -216,10 +217,9 @@ impl Writer {
     pub fn take_over(&mut self, owner: Owner) {
         let catalog = &mut self.catalog;
         let origin = catalog.backups.last_mut().and_then(|backup| backup.origin.as_mut());
-        origin
-            .filter(|_| catalog.owner != owner)
-            .into_iter()
-            .for_each(|origin| origin.schedule.clear());
+        if let Some(origin) = origin.filter(|_| catalog.owner != owner) {
+            origin.schedule.clear();
+        }
         (catalog.owner, catalog.is_final) = (owner, false);
     }
 
@@ -235,22 +235,20 @@ impl Writer {
         }
     }
 
-    /// Undoes that for packs that have been read whole since.
-    pub fn mark_whole(&mut self, packs: &BTreeSet<ObjectId>) {
-        for pack in self.catalog.packs.iter_mut().filter(|pack| packs.contains(&pack.id)) {
+    /// Records what [`crate::verify()`] has found, and has the damaged catalogs deleted at the end.
+    /// The packs that it has read `whole` no longer count as damaged.
+    pub fn mark_verified(&mut self, report: &Report, whole: &BTreeSet<ObjectId>) {
+        for pack in self.catalog.packs.iter_mut().filter(|pack| whole.contains(&pack.id)) {
             pack.is_damaged = false;
         }
+        self.mark_damaged(&report.packs);
+        self.damaged_catalogs.extend(&report.catalogs);
     }
 
     /// Marks all backups as doubted, and makes the next one copy everything.
     pub fn mark_doubted(&mut self) {
         self.catalog.backups.iter_mut().for_each(|backup| backup.is_doubted = true);
         self.catalog.upkeep.is_distrusted = true;
-    }
-
-    /// Has these catalogs deleted at the end.
-    pub fn delete_catalogs(&mut self, damaged: &BTreeSet<ObjectId>) {
-        self.damaged_catalogs.extend(damaged);
     }
 
     /// Lists the packs. Those that are missing or have another length become damaged, and what

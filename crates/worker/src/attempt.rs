@@ -193,6 +193,18 @@ impl<'a> Attempt<'a> {
             .map_err(Stop::Later)
     }
 
+    /// Opens the repository to read a backup, which the series' catalog must still have.
+    pub(crate) async fn open_backup(
+        &self,
+        id: BackupId,
+    ) -> Result<(Repository, Catalog, Backup), Stop> {
+        let repository = self.open(Purpose::Read).await?;
+        let catalog = repository.newest_listed(self.series()).await?.catalog;
+        let gone = || Stop::Never(format!("backup {} is no longer in the repository", id.number));
+        let backup = find(&catalog, id).ok_or_else(gone)?.clone();
+        Ok((repository, catalog, backup))
+    }
+
     /// Ends every other writer of the series, if the job is still this worker's.
     pub(crate) async fn writer(&self, purpose: Purpose) -> Result<Writer, Stop> {
         let repository = self.open(purpose).await?;

@@ -142,7 +142,7 @@ async fn copy(
     let (catalog, mut snapshot) = (writer.catalog(), Snapshot::new(attempt, true, patience));
     let last = attempt.assignment.last;
     if last.is_some() {
-        snapshot.first_changes = source::changes(attempt, 0, true).await?.map(|page| (0, page));
+        snapshot.first_changes = source::changes(attempt, 0, true).await?;
     }
     let why_all = match last {
         _ if catalog.backups.is_empty() => None,

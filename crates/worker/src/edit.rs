@@ -100,8 +100,6 @@ async fn verify_all(attempt: &Attempt<'_>) -> Result<(Option<Found>, Vec<Damage>
     let whole: BTreeSet<_> = read.filter(|id| !report.packs.contains(id)).collect();
     drop(newest);
     let mut writer = attempt.writer(Purpose::Change).await?;
-    writer.mark_whole(&whole);
-    writer.mark_damaged(&report.packs);
-    writer.delete_catalogs(&report.catalogs);
+    writer.mark_verified(&report, &whole);
     Ok((Some(attempt.commit(writer).await?), report.damage))
 }

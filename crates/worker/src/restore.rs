@@ -11,13 +11,12 @@ use ballast_block::show::show_size;
 use ballast_cluster::backups::protocol::{Call, Page, Read};
 use ballast_cluster::backups::{CheckWork, Finish, Outcome, RestoreWork};
 use ballast_cluster::limits::JOB_CALL_BLOCKS_MAX;
-use ballast_repository::{Loss, Piece, Reader};
+use ballast_repository::{Changes, Loss, Piece, Reader};
 use futures_util::future::try_join;
 
-use crate::attempt::{Attempt, find};
+use crate::attempt::Attempt;
 use crate::error::Stop;
-use crate::source::{DataMap, garbled};
-use crate::world::Purpose;
+use crate::source::{data_at, garbled};
 
 /// Lost ranges that a restore names in its note. The worker's log has them all.
 const LOSSES_NOTED_MAX: usize = 8;
@@ -32,20 +31,16 @@ struct Batch {
 }
 
 pub(crate) async fn run(attempt: &Attempt<'_>, work: &RestoreWork) -> Result<Finish, Stop> {
-    let (repository, series) = (attempt.open(Purpose::Read).await?, attempt.series());
-    let catalog = repository.newest_listed(series).await?.catalog;
-    let gone =
-        || Stop::Never(format!("backup {} is no longer in the repository", work.backup.number));
-    let backup = find(&catalog, work.backup).ok_or_else(gone)?.clone();
+    let (repository, catalog, backup) = attempt.open_backup(work.backup).await?;
     if backup.is_doubted && !work.skips_damaged {
         return Err(Stop::Never(format!("{DOUBTED}: restore a newer one, or give --skip-damaged")));
     }
-    let mut reader = Reader::new(&repository, series, &catalog, backup.number);
+    let mut reader = Reader::new(&repository, attempt.series(), &catalog, backup.number);
     drop(catalog);
-    let (mut position, end) =
-        (attempt.job().progress.position.min(backup.blocks()), backup.blocks());
+    let end = backup.blocks();
+    let mut position = attempt.job().progress.position.min(end);
     attempt.begin_at(position, end);
-    let mut map = work.tested_by.map(|_| DataMap::default());
+    let mut map = work.tested_by.map(|_| Changes::default());
     let mut batch = read(&mut reader, position..end, work).await?;
     while position < end {
         let next = read(&mut reader, batch.runs.end..end, work);
@@ -117,7 +112,7 @@ async fn write(
     attempt: &Attempt<'_>,
     start: u64,
     batch: Batch,
-    test: Option<&mut DataMap>,
+    test: Option<&mut Changes>,
 ) -> Result<u64, Stop> {
     let Batch { runs, data, lost } = batch;
     let bytes = data.len() as u64;
@@ -147,7 +142,7 @@ async fn compare(
     attempt: &Attempt<'_>,
     start: u64,
     mut written: ChangedPage,
-    map: &mut DataMap,
+    map: &mut Changes,
 ) -> Result<(), Stop> {
     written.fill_gaps(start);
     let (mut asked, mut count) = (ChangedPage::default(), 0);
@@ -155,7 +150,7 @@ async fn compare(
         let Range { start: mut block, end } = run.blocks;
         while block < end {
             let (is_data, same) =
-                if run.is_data { (true, end) } else { map.at(attempt, block).await? };
+                if run.is_data { (true, end) } else { data_at(attempt, map, block).await? };
             let room = if is_data { block + JOB_CALL_BLOCKS_MAX - count } else { end };
             asked.end = end.min(same).min(room);
             if is_data {

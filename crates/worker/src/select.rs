@@ -1,11 +1,11 @@
 //! Which backups a word such as `db@latest` names.
 
-use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 
 use ballast_repository::limits::DAY_MS;
 use ballast_repository::{Backup, Catalog, Damage, Error, Repository, SeriesId};
+use derive_more::Display;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use jiff::fmt::strtime;
 use jiff::tz::Offset;
@@ -44,7 +44,8 @@ impl Words<'_> {
 }
 
 /// `NAME`, or `NAME@WHICH`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Display)]
+#[display("{text}")]
 pub struct Selector {
     /// Of a volume, its claim or an image, or a series' id.
     pub name: String,
@@ -142,17 +143,6 @@ pub async fn one_series(
     }
 }
 
-impl Which {
-    fn one(text: &str) -> Option<Self> {
-        let snapshot = || Uuid::try_parse(text).ok().map(Self::Snapshot);
-        text.parse()
-            .map(Self::Number)
-            .ok()
-            .or_else(snapshot)
-            .or_else(|| period(text).map(Self::Time))
-    }
-}
-
 impl FromStr for Selector {
     type Err = &'static str;
 
@@ -162,18 +152,14 @@ impl FromStr for Selector {
             "latest" => Ok(Which::Latest),
             "all" => Ok(Which::All),
             "unfinished" => Ok(Which::Unfinished),
-            _ => Which::one(which).ok_or(
+            _ if let Ok(number) = which.parse() => Ok(Which::Number(number)),
+            _ if let Ok(snapshot) = Uuid::try_parse(which) => Ok(Which::Snapshot(snapshot)),
+            _ => period(which).map(Which::Time).ok_or(
                 "after the @ write latest, a backup's number, or a time in UTC such as 2026-12-01, \
                  2026-12-01T02:00Z or 2026-12-01T02:00:07Z",
             ),
         });
         Ok(Self { name: name.to_owned(), which: which.transpose()?, text: text.to_owned() })
-    }
-}
-
-impl fmt::Display for Selector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
     }
 }
 

@@ -5,9 +5,9 @@ use std::ops::Range;
 
 use ballast_block::changed::ChangedPage;
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_cluster::backups::protocol::{Answer, Call, Changes, Page, Read};
+use ballast_cluster::backups::protocol::{self, Answer, Call, Page, Read};
 use ballast_cluster::limits::JOB_CALL_BLOCKS_MAX;
-use ballast_repository::{Error, Loss, Piece, Source};
+use ballast_repository::{Changes, Error, Loss, Piece, Source};
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
@@ -16,49 +16,36 @@ use crate::error::Stop;
 use crate::give_way::{GiveWay, Patience};
 use crate::limits::{BLOCKS_AHEAD, READS_MAX};
 
-/// The changes from a block on. `None` if the volume does not know those since its last backup.
+/// From a block on, the changes since the volume's last backup, or else all its data. `None` if the
+/// volume does not know those changes.
 pub(crate) async fn changes(
     attempt: &Attempt<'_>,
     from: u64,
     since_last: bool,
-) -> Result<Option<ChangedPage>, Stop> {
+) -> Result<Option<Changes>, Stop> {
     let (job, epoch) = attempt.hold();
-    let answer = attempt.call(Call::Changes(Changes { job, epoch, from, since_last })).await?;
-    let unpack = |page: Page| page.unpack(from).filter(|page| page.end > from).ok_or_else(garbled);
-    answer.changes.map(unpack).transpose()
+    let call = Call::Changes(protocol::Changes { job, epoch, from, since_last });
+    let Some(page) = attempt.call(call).await?.changes else { return Ok(None) };
+    let page = page.unpack(from).filter(|page| page.end > from).ok_or_else(garbled)?;
+    let runs = page.runs.into_iter().filter(|run| since_last || run.is_data);
+    Ok(Some(Changes { runs: runs.map(|run| run.blocks).collect(), end: page.end }))
 }
 
 pub(crate) fn garbled() -> Stop {
     Stop::Later("an answer was damaged on its way from the node".to_owned())
 }
 
-/// Where the snapshot has data. Answers for blocks in ascending order.
-#[derive(Default)]
-pub(crate) struct DataMap {
-    runs: VecDeque<Range<u64>>,
-    end: u64,
-}
-
-impl DataMap {
-    /// Whether that block may be data, and up to where that is the same.
-    pub(crate) async fn at(
-        &mut self,
-        attempt: &Attempt<'_>,
-        block: u64,
-    ) -> Result<(bool, u64), Stop> {
-        if block >= self.end {
-            let page = changes(attempt, block, false).await?.ok_or_else(garbled)?;
-            let data = page.runs.into_iter().filter(|run| run.is_data);
-            *self = Self { runs: data.map(|run| run.blocks).collect(), end: page.end };
-        }
-        while self.runs.front().is_some_and(|run| run.end <= block) {
-            self.runs.pop_front();
-        }
-        Ok(match self.runs.front() {
-            Some(run) if run.start <= block => (true, run.end),
-            next => (false, next.map_or(self.end, |run| run.start)),
-        })
+/// Whether that block of the snapshot may be data, and up to where that is the same. `map` keeps
+/// the last page of its data, so blocks must be asked for in ascending order.
+pub(crate) async fn data_at(
+    attempt: &Attempt<'_>,
+    map: &mut Changes,
+    block: u64,
+) -> Result<(bool, u64), Stop> {
+    if block >= map.end {
+        *map = changes(attempt, block, false).await?.ok_or_else(garbled)?;
     }
+    Ok(map.at(block))
 }
 
 /// Runs in ascending order. Those of data are asked for; the others are known to be holes.
@@ -66,9 +53,9 @@ type Asked<'a> = (ChangedPage, Option<LocalBoxFuture<'a, Result<Answer, Stop>>>)
 
 pub(crate) struct Snapshot<'a> {
     attempt: &'a Attempt<'a>,
-    /// The first changes, which told whether there are any to be had.
-    pub(crate) first_changes: Option<(u64, ChangedPage)>,
-    map: DataMap,
+    /// The changes from block 0 on, which told whether there are any to be had.
+    pub(crate) first_changes: Option<Changes>,
+    map: Changes,
     expected: VecDeque<Range<u64>>,
     asked: VecDeque<Asked<'a>>,
     ready: VecDeque<(u64, Piece)>,
@@ -106,7 +93,7 @@ impl<'a> Snapshot<'a> {
         {
             // A short run is read in any case: that costs less than a page of the map.
             let (is_data, same) = match end - start > JOB_CALL_BLOCKS_MAX || start < self.map.end {
-                true => self.map.at(self.attempt, start).await?,
+                true => data_at(self.attempt, &mut self.map, start).await?,
                 false => (true, end),
             };
             let room = if is_data { start + count_max - count } else { end };
@@ -183,16 +170,13 @@ impl Source for Snapshot<'_> {
         self.expected.extend(Some(blocks).filter(|blocks| !blocks.is_empty()));
     }
 
-    async fn changes(&mut self, from: u64) -> Result<ballast_repository::Changes, Error> {
-        let page = match self.first_changes.take().filter(|(start, _)| *start == from) {
-            Some((_, page)) => Ok(Some(page)),
-            None => changes(self.attempt, from, true).await,
-        };
+    async fn changes(&mut self, from: u64) -> Result<Changes, Error> {
+        if let Some(first) = self.first_changes.take().filter(|_| from == 0) {
+            return Ok(first);
+        }
+        let page = changes(self.attempt, from, true).await;
         let forgotten = || Stop::Later("the volume no longer knows what has changed".to_owned());
-        let page =
-            page.and_then(|page| page.ok_or_else(forgotten)).map_err(|stop| self.keep(stop))?;
-        let runs = page.runs.into_iter().map(|run| run.blocks).collect();
-        Ok(ballast_repository::Changes { runs, end: page.end })
+        page.and_then(|page| page.ok_or_else(forgotten)).map_err(|stop| self.keep(stop))
     }
 
     async fn read(&mut self, blocks: Range<u64>) -> Result<Piece, Error> {

@@ -2,13 +2,11 @@
 //!
 //! The position that it reports is behind every write that may be lost, as a restore's is.
 
-use std::ops::Range;
-
 use ballast_block::changed::ChangedPage;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_cluster::backups::{BackupId, Finish, FollowWork};
 use ballast_cluster::limits::{JOB_CALL_BLOCKS_MAX, JOB_CALL_RUNS_MAX, JOB_CALL_TRIM_BLOCKS_MAX};
-use ballast_repository::{Backup, Catalog, Loss, Piece, Reader};
+use ballast_repository::{Backup, Catalog, Changes, Loss, Piece, Reader};
 use futures_util::future::try_join;
 
 use crate::attempt::{Attempt, find, id_of};
@@ -60,7 +58,7 @@ struct Difference<'a> {
     /// The whole backup, unless the first is enough.
     all: Option<Reader>,
     /// What the volume has changed since its own backup, up to the size that it had.
-    local: Option<(ChangedPage, u64)>,
+    local: Option<(Changes, u64)>,
     skips_holes: bool,
     /// The backup's blocks. From there to `end` the volume is trimmed.
     blocks: u64,
@@ -79,17 +77,14 @@ fn base(attempt: &Attempt<'_>, work: &FollowWork, catalog: &Catalog) -> Option<(
 
 impl<'a> Difference<'a> {
     async fn new(attempt: &'a Attempt<'a>, work: &FollowWork) -> Result<Self, Stop> {
-        let (repository, series) = (attempt.open(Purpose::Read).await?, attempt.series());
-        let (catalog, number) =
-            (repository.newest_listed(series).await?.catalog, work.backup.number);
-        let gone = || Stop::Never(format!("backup {number} is no longer in the repository"));
-        let blocks = find(&catalog, work.backup).ok_or_else(gone)?.blocks();
+        let (repository, catalog, backup) = attempt.open_backup(work.backup).await?;
+        let (series, number, blocks) = (attempt.series(), backup.number, backup.blocks());
         let (mut base, mut local) = (base(attempt, work, &catalog), None);
         if base.is_some() && work.base.is_some_and(|base| base.is_kept) {
             let size_bytes =
                 attempt.assignment.cut.as_ref().ok_or_else(source::garbled)?.size_bytes;
             let first = source::changes(attempt, 0, true).await?;
-            local = first.map(|page| (reversed(page), size_bytes / BLOCK_SIZE_U64));
+            local = first.map(|page| (page, size_bytes / BLOCK_SIZE_U64));
             base = base.filter(|_| local.is_some());
         }
         if base.is_none() && !work.is_first {
@@ -122,14 +117,9 @@ impl<'a> Difference<'a> {
         };
         if block >= page.end {
             let forgotten = || Stop::Never("the volume no longer knows what it has changed".into());
-            *page =
-                reversed(source::changes(self.attempt, block, true).await?.ok_or_else(forgotten)?);
+            *page = source::changes(self.attempt, block, true).await?.ok_or_else(forgotten)?;
         }
-        while page.runs.pop_if(|run| run.blocks.end <= block).is_some() {}
-        Ok(match page.runs.last() {
-            Some(run) if run.blocks.start <= block => (true, run.blocks.end),
-            next => (false, next.map_or(page.end, |run| run.blocks.start)),
-        })
+        Ok(page.at(block))
     }
 
     /// The first piece from that block on, or else how many blocks stay as they are.
@@ -137,7 +127,7 @@ impl<'a> Difference<'a> {
         if block >= self.blocks {
             return Ok(Ok(Piece::Hole(self.end - block)));
         }
-        let mut blocks: Range<u64> = block..self.blocks;
+        let mut blocks = block..self.blocks;
         if let Some(newer) = &mut self.newer {
             let count = match newer.read(blocks.clone()).await? {
                 Piece::Lost(count, Loss::Uncovered) => count,
@@ -187,10 +177,4 @@ impl<'a> Difference<'a> {
         }
         Ok((runs, data))
     }
-}
-
-/// So that runs are taken from its end.
-fn reversed(mut page: ChangedPage) -> ChangedPage {
-    page.runs.reverse();
-    page
 }

@@ -8,14 +8,12 @@ use futures_util::future::LocalBoxFuture;
 use thiserror::Error;
 
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[error("{0}")]
 pub enum CallError {
     /// No node could answer now. It may have taken effect.
-    #[error("{0}")]
     Unanswered(String),
-    #[error("{0}")]
     Refused(String),
     /// A node has said that the job can never be done.
-    #[error("{0}")]
     Impossible(String),
 }
 

@@ -138,9 +138,7 @@ async fn mend(
         None => (Purpose::Change, "The next backup uses no damaged pack"),
     };
     let mut writer = session.writer(series, purpose).await?;
-    writer.mark_whole(&put_back);
-    writer.mark_damaged(&report.packs);
-    writer.delete_catalogs(&report.catalogs);
+    writer.mark_verified(report, &put_back);
     let name = name_of(series, &session.finish(writer).await?);
     print(&format!("Wrote a new catalog for {name}. {effect}."))
 }

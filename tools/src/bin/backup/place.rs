@@ -79,22 +79,21 @@ fn as_written<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::E
     }))
 }
 
-fn time_or_off(
+/// Parses a setting if it is given. `advice` says what to write in place of a wrong one.
+fn setting<T>(
     key: &str,
     text: Option<&str>,
-    default: Duration,
-    example: &str,
-) -> Result<Option<Duration>, Failure> {
-    match text {
-        None => Ok(Some(default)),
-        Some("off") => Ok(None),
-        Some(text) => match parse_time(text)
-            .filter(|seconds| (1..=u32::MAX.into()).contains(seconds))
-        {
-            Some(seconds) => Ok(Some(Duration::from_secs(seconds))),
-            None => Err(format!("{key} {text:?}: write such as {example:?}, or \"off\"").into()),
-        },
-    }
+    advice: &str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<Option<T>, Failure> {
+    let parse = |text| parse(text).ok_or_else(|| format!("{key} {text:?}: write {advice}").into());
+    text.map(parse).transpose()
+}
+
+/// Zero for "off".
+fn time_or_off(text: &str) -> Option<Duration> {
+    let seconds = parse_time(text).filter(|seconds| (1..=u32::MAX.into()).contains(seconds));
+    if text == "off" { Some(Duration::ZERO) } else { seconds.map(Duration::from_secs) }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -178,23 +177,21 @@ impl Place {
     }
 
     pub fn rate(&self) -> Result<Option<u64>, Failure> {
-        let parse = |text: &String| {
-            let bytes =
-                parse_size(text.trim_end_matches("/s")).ok().filter(|rate| *rate >= RATE_MIN);
-            bytes.ok_or_else(|| {
-                format!("rate {text:?}: write such as \"200MiB\", at least 64KiB").into()
-            })
-        };
-        self.rate.as_ref().map(parse).transpose()
+        setting("rate", self.rate.as_deref(), r#"such as "200MiB", at least 64KiB"#, |text| {
+            parse_size(text.trim_end_matches("/s")).ok().filter(|rate| *rate >= RATE_MIN)
+        })
     }
 
     pub fn check(&self) -> Result<Option<Duration>, Failure> {
-        time_or_off("check", self.check.as_deref(), CHECK_DEFAULT, "30d")
+        let advice = r#"such as "30d", or "off""#;
+        let time = setting("check", self.check.as_deref(), advice, time_or_off)?;
+        Ok(time.or(Some(CHECK_DEFAULT)).filter(|time| !time.is_zero()))
     }
 
     pub fn give_way(&self) -> Result<Duration, Failure> {
-        time_or_off("give_way", self.give_way.as_deref(), GIVE_WAY_DEFAULT, "1h")
-            .map(Option::unwrap_or_default)
+        let advice = r#"such as "1h", or "off""#;
+        let time = setting("give_way", self.give_way.as_deref(), advice, time_or_off)?;
+        Ok(time.unwrap_or(GIVE_WAY_DEFAULT))
     }
 
     pub fn is_read_only(&self) -> bool {
@@ -202,28 +199,17 @@ impl Place {
     }
 
     pub fn lock(&self) -> Result<Option<LockTime>, Failure> {
-        let parse = |text: &String| {
-            let days = parse_time(text)
-                .filter(|seconds| seconds % 86_400 == 0)
-                .map(|seconds| seconds / 86_400);
-            match days.filter(|days| (1..=LOCK_DAYS_MAX).contains(days)) {
-                Some(days) => Ok(LockTime { days: days as u32 }),
-                None => Err(Failure::Input(format!(
-                    "lock {text:?}: write whole days such as \"30d\", at most {LOCK_DAYS_MAX}"
-                ))),
-            }
-        };
-        self.lock.as_ref().map(parse).transpose()
+        let advice = format!(r#"whole days such as "30d", at most {LOCK_DAYS_MAX}"#);
+        setting("lock", self.lock.as_deref(), &advice, |text| {
+            let days = parse_time(text).filter(|seconds| seconds % 86_400 == 0)? / 86_400;
+            (1..=LOCK_DAYS_MAX).contains(&days).then_some(LockTime { days: days as u32 })
+        })
     }
 
     /// In milliseconds since 1970.
     pub fn as_of(&self) -> Result<Option<i64>, Failure> {
-        let parse = |text: &String| {
-            period(text).map(|period| period.start).ok_or_else(|| {
-                format!("as of {text:?}: write a time in UTC such as 2026-12-01T02:00Z").into()
-            })
-        };
-        self.as_of.as_ref().map(parse).transpose()
+        let advice = "a time in UTC such as 2026-12-01T02:00Z";
+        setting("as of", self.as_of.as_deref(), advice, |text| Some(period(text)?.start))
     }
 
     /// It fits the other settings.

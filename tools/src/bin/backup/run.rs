@@ -10,11 +10,11 @@ use ballast_api::{Client, v1};
 use ballast_cluster::backups::BackupError;
 use ballast_cluster::backups::protocol::{Answer, Call};
 use ballast_cluster::limits::REPOSITORIES_MAX;
-use ballast_repository::{Generation, Repository, SeriesId, Shape, System};
+use ballast_repository::{Generation, Repository, SeriesId, Shape};
 use ballast_secure::Certificates;
 use ballast_secure::limits::REREAD_SECONDS;
 use ballast_tools::table::printable;
-use ballast_tools::time::show_time;
+use ballast_tools::time::{now_ms, show_time};
 use ballast_worker::limits::JOBS_MAX;
 use ballast_worker::{CallError, Link, Purpose, Settings, Worker};
 use futures_util::FutureExt;
@@ -29,7 +29,7 @@ use crate::cli::{PlaceOptions, Run};
 use crate::folder::Folder;
 use crate::output::{Failure, Outcome, say};
 use crate::place::{Location, Place};
-use crate::session::{Machine, Session};
+use crate::session::Session;
 
 /// Longest that the jobs may take to be given back.
 const STOP_MAX: Duration = Duration::from_secs(5);
@@ -115,7 +115,7 @@ fn follow_renewals(own: &Certificates) {
 }
 
 fn log(text: &str) {
-    say(&format!("{} {}", show_time(Machine.now_ms()), printable(text)));
+    say(&format!("{} {}", show_time(now_ms()), printable(text)));
 }
 
 fn name(asked: &Run) -> Result<String, Failure> {

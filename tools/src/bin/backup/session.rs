@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use ballast_repository::{
     Catalog, Claim, Error, Finished, Newest, Repository, SeriesId, System, Terms, Writer,
@@ -20,7 +19,7 @@ pub struct Machine;
 
 impl System for Machine {
     fn now_ms(&self) -> u64 {
-        SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_millis() as u64)
+        ballast_tools::time::now_ms()
     }
 
     fn fill_random(&self, bytes: &mut [u8]) {

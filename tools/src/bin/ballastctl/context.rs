@@ -128,8 +128,21 @@ impl Context {
 
 /// With `fresh`, the volume as the cluster group has it, and otherwise the asked node's copy.
 pub async fn get_volume(client: &Client, volume: &str, fresh: bool) -> Result<v1::Volume, Failure> {
-    let request = v1::GetVolumeRequest { volume: volume.to_owned(), fresh };
-    required(client.get_volume(request).await?.volume, "volume")
+    Ok(Found::read(client, volume, fresh).await?.volume)
+}
+
+/// An answer to `GetVolume`, and the volume in it.
+pub struct Found {
+    pub volume: v1::Volume,
+    pub answer: v1::GetVolumeResponse,
+}
+
+impl Found {
+    pub async fn read(client: &Client, volume: &str, fresh: bool) -> Result<Self, Failure> {
+        let request = v1::GetVolumeRequest { volume: volume.to_owned(), fresh };
+        let answer = client.get_volume(request).await?;
+        Ok(Self { volume: required(answer.volume.clone(), "volume")?, answer })
+    }
 }
 
 #[derive(Deserialize)]

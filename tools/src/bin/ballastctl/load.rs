@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ballast_api::v1;
+use ballast_api::v1::{self, CommandCounts};
 use serde::Serialize;
 
 use crate::output::node_name;
@@ -72,6 +72,13 @@ pub struct Rates {
 }
 
 impl Rates {
+    fn of(done: CommandCounts, bounds: &[u64], seconds: f64) -> Self {
+        let CommandCounts { bytes, buckets } = done;
+        let count = buckets.iter().sum::<u64>();
+        let (per_second, bytes_per_second) = (count as f64 / seconds, bytes as f64 / seconds);
+        Self { per_second, bytes_per_second, p99: p99(&buckets, bounds), buckets }
+    }
+
     /// Those of several volumes or nodes together.
     pub fn sum<'a>(parts: impl IntoIterator<Item = &'a Self>, bounds: &[u64]) -> Self {
         let (mut per_second, mut bytes_per_second) = (0.0, 0.0);
@@ -121,32 +128,17 @@ pub fn show_bucket(bucket: Option<Bucket>) -> String {
     }
 }
 
-/// Commands that were answered between two measurements.
-#[derive(Default)]
-struct Done {
-    bytes: u64,
-    buckets: Vec<u64>,
-}
-
-impl Done {
-    /// Counts start anew with each attachment, so `before` may be missing or of an earlier one.
-    fn add(&mut self, before: Option<&v1::CommandCounts>, after: &v1::CommandCounts) {
-        let before = before.filter(|before| {
-            let mut pairs = before.buckets.iter().zip(&after.buckets);
-            before.bytes <= after.bytes && pairs.all(|(old, new)| old <= new)
-        });
-        self.bytes += after.bytes - before.map_or(0, |counts| counts.bytes);
-        self.buckets.resize(after.buckets.len(), 0);
-        for (at, (sum, new)) in self.buckets.iter_mut().zip(&after.buckets).enumerate() {
-            *sum += new - before.and_then(|counts| counts.buckets.get(at)).unwrap_or(&0);
-        }
-    }
-
-    fn rates(self, bounds: &[u64], seconds: f64) -> Rates {
-        let Self { bytes, buckets } = self;
-        let count = buckets.iter().sum::<u64>();
-        let (per_second, bytes_per_second) = (count as f64 / seconds, bytes as f64 / seconds);
-        Rates { per_second, bytes_per_second, p99: p99(&buckets, bounds), buckets }
+/// Adds the commands that were answered between two measurements. Counts start anew with each
+/// attachment, so `before` may be missing or of an earlier one.
+fn add(done: &mut CommandCounts, before: Option<&CommandCounts>, after: &CommandCounts) {
+    let before = before.filter(|before| {
+        let mut pairs = before.buckets.iter().zip(&after.buckets);
+        before.bytes <= after.bytes && pairs.all(|(old, new)| old <= new)
+    });
+    done.bytes += after.bytes - before.map_or(0, |counts| counts.bytes);
+    done.buckets.resize(after.buckets.len(), 0);
+    for (at, (sum, new)) in done.buckets.iter_mut().zip(&after.buckets).enumerate() {
+        *sum += new - before.and_then(|counts| counts.buckets.get(at)).unwrap_or(&0);
     }
 }
 
@@ -168,7 +160,7 @@ pub fn between(before: &v1::GetLoadResponse, after: &v1::GetLoadResponse) -> Loa
         let old = BTreeMap::from_iter(
             then.volumes.iter().map(|load| ((&load.volume_id, load.shard), load)),
         );
-        let mut attached = BTreeMap::<_, ([Done; 2], [u64; 2])>::new();
+        let mut attached = BTreeMap::<_, ([CommandCounts; 2], [u64; 2])>::new();
         for new in now.volumes.iter().filter(|load| then.shards.contains(&load.shard)) {
             let old = old.get(&(&new.volume_id, new.shard));
             let waited = new.turn_wait_us.saturating_sub(old.map_or(0, |old| old.turn_wait_us));
@@ -180,15 +172,15 @@ pub fn between(before: &v1::GetLoadResponse, after: &v1::GetLoadResponse) -> Loa
             }
             let (Some(reads), Some(writes)) = (&new.reads, &new.writes) else { continue };
             let (done, waits) = attached.entry((&new.volume, &new.volume_id)).or_default();
-            done[0].add(old.and_then(|old| old.reads.as_ref()), reads);
-            done[1].add(old.and_then(|old| old.writes.as_ref()), writes);
+            add(&mut done[0], old.and_then(|old| old.reads.as_ref()), reads);
+            add(&mut done[1], old.and_then(|old| old.writes.as_ref()), writes);
             waits[0] += new.iops_wait_us.saturating_sub(old.map_or(0, |old| old.iops_wait_us));
             waits[1] +=
                 new.throughput_wait_us.saturating_sub(old.map_or(0, |old| old.throughput_wait_us));
         }
         loads.volumes.extend(attached.into_iter().map(|((volume, volume_id), (done, waits))| {
             let [reads, writes] =
-                done.map(|done| done.rates(&after.bucket_bounds_us, micros / 1e6));
+                done.map(|done| Rates::of(done, &after.bucket_bounds_us, micros / 1e6));
             let (volume, volume_id) = (volume.clone(), volume_id.clone());
             Load {
                 volume,

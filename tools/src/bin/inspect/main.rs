@@ -30,17 +30,6 @@ use serde_json::{Value, json};
 struct Cli {
     #[command(subcommand)]
     command: Option<Task>,
-    #[command(flatten)]
-    look: Look,
-}
-
-#[derive(Debug, Subcommand)]
-enum Task {
-    Export(export::Export),
-}
-
-#[derive(Debug, clap::Args)]
-struct Look {
     /// The pool: a file, partition or disk
     #[arg(required = true)]
     pool: Option<PathBuf>,
@@ -55,42 +44,38 @@ struct Look {
     output: String,
 }
 
+#[derive(Debug, Subcommand)]
+enum Task {
+    Export(export::Export),
+}
+
 fn main() -> ExitCode {
     let cli = Cli::parse();
     match cli.command {
         Some(Task::Export(asked)) => export::run(asked),
-        None => look(&cli.look),
+        None => {
+            let pool = cli.pool.as_deref().expect("clap asks for it");
+            look(&cli, pool.to_owned()).unwrap_or_else(|error| {
+                eprintln!("{}: {error}", pool.display());
+                ExitCode::FAILURE
+            })
+        }
     }
 }
 
-fn look(cli: &Look) -> ExitCode {
-    let path = cli.pool.clone().expect("clap asks for it");
+fn look(cli: &Cli, pool: PathBuf) -> Result<ExitCode, Box<dyn std::error::Error>> {
     let payload = cli.payload;
-    let looked = LinuxShard::run(async move |env| survey(&env, &path, payload).await);
-    let survey = match looked {
-        Ok(Ok(survey)) => survey,
-        Ok(Err(error)) => return failed(cli, &error),
-        Err(error) => return failed(cli, &error),
-    };
+    let survey = LinuxShard::run(async move |env| survey(&env, &pool, payload).await)??;
     match print(&mut io::stdout().lock(), cli, &survey) {
         // A reader such as `head` has seen enough.
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => return failed(cli, &error),
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => return Err(error.into()),
         _ => {}
     }
-    if survey.places.iter().all(|place| place.whole) && survey.pool.findings.is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::from(2)
-    }
+    let is_whole = survey.places.iter().all(|place| place.whole) && survey.pool.findings.is_empty();
+    Ok(if is_whole { ExitCode::SUCCESS } else { ExitCode::from(2) })
 }
 
-fn failed(cli: &Look, error: &dyn std::fmt::Display) -> ExitCode {
-    let pool = cli.pool.as_deref().unwrap_or("".as_ref());
-    eprintln!("{}: {error}", pool.display());
-    ExitCode::FAILURE
-}
-
-fn print(out: &mut impl Write, cli: &Look, survey: &Survey) -> io::Result<()> {
+fn print(out: &mut impl Write, cli: &Cli, survey: &Survey) -> io::Result<()> {
     let pool = &survey.pool;
     let info = &pool.info;
     let shown: Vec<&Located> =

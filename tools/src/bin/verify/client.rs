@@ -3,7 +3,6 @@
 //! Implements the NBD specification independently of our server, so that their mistakes cannot
 //! cancel out. Never retries and never interprets data.
 
-use std::fmt;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
 use std::str::FromStr;
@@ -24,7 +23,7 @@ const INFO_EXPORT: u16 = 0;
 const FLAG_READ_ONLY: u16 = 1 << 1;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a read blocks before the receiver checks whether to stop waiting.
-pub const TICK: Duration = Duration::from_millis(250);
+const TICK: Duration = Duration::from_millis(250);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest accepted option reply, in bytes.
 const MAX_OPTION_REPLY: u32 = 64 << 10;
@@ -32,28 +31,22 @@ const MAX_OPTION_REPLY: u32 = 64 << 10;
 /// NBD's errno for lack of space.
 pub const NO_SPACE: u32 = 28;
 
+/// The connection has failed, or the server refused the export or violated the protocol.
 #[derive(Debug, thiserror::Error)]
-pub enum ClientError {
-    #[error("{uri}: {problem}")]
-    Connection { uri: String, problem: io::Error },
-    /// The server refused the export or violated the protocol.
-    #[error("{uri}: {problem}")]
-    Protocol { uri: String, problem: String },
+#[error("{uri}: {problem}")]
+pub struct ClientError {
+    uri: NbdUri,
+    problem: io::Error,
 }
 
 /// Where an export is served.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("nbd://{address}/{export}")]
 pub struct NbdUri {
     /// Host and port, as `connect` wants them.
     pub address: String,
     /// Name of the export, not percent-decoded.
     pub export: String,
-}
-
-impl fmt::Display for NbdUri {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "nbd://{}/{}", self.address, self.export)
-    }
 }
 
 impl FromStr for NbdUri {
@@ -83,7 +76,7 @@ pub enum Command {
     WriteZeroes = 6,
 }
 
-/// A connection in transmission phase.
+/// A connection in transmission phase. One thread may receive while another sends.
 pub struct Client {
     pub uri: NbdUri,
     /// Size of the export in bytes.
@@ -97,30 +90,25 @@ impl Client {
     /// # Errors
     /// When nobody listens, the export is not there, or it is read-only.
     pub fn connect(uri: &NbdUri) -> Result<Client, ClientError> {
-        let io = |problem| ClientError::Connection { uri: uri.to_string(), problem };
-        let address = uri.address.to_socket_addrs().map_err(io)?.next();
-        let address = address.ok_or_else(|| io(io::ErrorKind::NotFound.into()))?;
-        let mut stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).map_err(io)?;
-        stream.set_nodelay(true).map_err(io)?;
-        stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT)).map_err(io)?;
-        let negotiated = negotiate(&mut stream, &uri.export).map_err(io)?;
-        let protocol = |problem| ClientError::Protocol { uri: uri.to_string(), problem };
-        let (size, flags) = negotiated.map_err(protocol)?;
-        if flags & FLAG_READ_ONLY != 0 {
-            return Err(protocol("the export is read-only".into()));
-        }
-        stream.set_read_timeout(Some(TICK)).map_err(io)?;
-        Ok(Client { uri: uri.clone(), size, stream })
+        Self::try_connect(uri).map_err(|problem| ClientError { uri: uri.clone(), problem })
     }
 
-    /// A second handle of the same connection, to receive while this one sends.
-    pub fn receiver(&self) -> io::Result<Receiver> {
-        Ok(Receiver { stream: self.stream.try_clone()? })
+    fn try_connect(uri: &NbdUri) -> io::Result<Client> {
+        let address = uri.address.to_socket_addrs()?.next().ok_or(io::ErrorKind::NotFound)?;
+        let mut stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
+        let (size, flags) = negotiate(&mut stream, &uri.export)?;
+        if flags & FLAG_READ_ONLY != 0 {
+            return Err(io::Error::other("the export is read-only"));
+        }
+        stream.set_read_timeout(Some(TICK))?;
+        Ok(Client { uri: uri.clone(), size, stream })
     }
 
     /// Sends one request; `data` is what a write carries.
     pub fn send(
-        &mut self,
+        &self,
         command: Command,
         cookie: u64,
         offset: u64,
@@ -135,16 +123,16 @@ impl Client {
         message.extend(offset.to_be_bytes());
         message.extend(length.to_be_bytes());
         message.extend(data);
-        self.stream.write_all(&message)
+        (&self.stream).write_all(&message)
     }
 
     /// The error for a failure of this connection.
     pub fn broken(&self, problem: io::Error) -> ClientError {
-        ClientError::Connection { uri: self.uri.to_string(), problem }
+        ClientError { uri: self.uri.clone(), problem }
     }
 
     /// Disconnects cleanly, ignoring a server that is already gone.
-    pub fn disconnect(mut self) {
+    pub fn disconnect(&self) {
         let _ = self.send(Command::Disconnect, 0, 0, 0, &[]);
         let _ = self.stream.shutdown(Shutdown::Write);
     }
@@ -153,35 +141,25 @@ impl Client {
     pub fn abort(&self) {
         let _ = self.stream.shutdown(Shutdown::Both);
     }
-}
 
-pub struct Receiver {
-    stream: TcpStream,
-}
-
-impl Receiver {
     /// Returns the next reply's cookie and errno (0 for success).
     ///
     /// # Errors
     /// When the connection ends or breaks, or `should_stop`, polled every [`TICK`], returns true.
-    pub fn reply(&mut self, should_stop: &dyn Fn() -> bool) -> io::Result<(u64, u32)> {
+    pub fn reply(&self, should_stop: &dyn Fn() -> bool) -> io::Result<(u64, u32)> {
         let mut header = [0; 16];
         self.fill(&mut header, should_stop)?;
         let word = |at: usize| u32::from_be_bytes(header[at..at + 4].try_into().expect("4 bytes"));
         if word(0) != REPLY_MAGIC {
-            return Err(invalid(format!("reply magic {:#x}", word(0))));
+            return Err(io::Error::other(format!("reply magic {:#x}", word(0))));
         }
         Ok((u64::from_be_bytes(header[8..].try_into().expect("8 bytes")), word(4)))
     }
 
     /// Fills the buffer with what follows.
-    pub fn fill(
-        &mut self,
-        mut buffer: &mut [u8],
-        should_stop: &dyn Fn() -> bool,
-    ) -> io::Result<()> {
+    pub fn fill(&self, mut buffer: &mut [u8], should_stop: &dyn Fn() -> bool) -> io::Result<()> {
         while !buffer.is_empty() {
-            match self.stream.read(buffer) {
+            match (&self.stream).read(buffer) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(n) => buffer = &mut buffer[n..],
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
@@ -197,23 +175,19 @@ impl Receiver {
     }
 }
 
-fn invalid(problem: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, problem)
-}
-
 fn take<const N: usize>(stream: &mut TcpStream) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     stream.read_exact(&mut bytes)?;
     Ok(bytes)
 }
 
-/// Returns the export's size and transmission flags. The inner error is a refusal or a bad reply.
-fn negotiate(stream: &mut TcpStream, export: &str) -> io::Result<Result<(u64, u16), String>> {
+/// Returns the export's size and transmission flags.
+fn negotiate(stream: &mut TcpStream, export: &str) -> io::Result<(u64, u16)> {
     let magic = u64::from_be_bytes(take(stream)?);
     let option_magic = u64::from_be_bytes(take(stream)?);
     let flags = u16::from_be_bytes(take(stream)?);
     if magic != INIT_MAGIC || option_magic != OPTION_MAGIC || flags & FLAG_FIXED_NEWSTYLE == 0 {
-        return Ok(Err("not a fixed newstyle NBD server".into()));
+        return Err(io::Error::other("not a fixed newstyle NBD server"));
     }
     let mut hello = CLIENT_FIXED_NEWSTYLE_NO_ZEROES.to_be_bytes().to_vec();
     hello.extend(OPTION_MAGIC.to_be_bytes());
@@ -230,12 +204,12 @@ fn negotiate(stream: &mut TcpStream, export: &str) -> io::Result<Result<(u64, u1
         let kind = u32::from_be_bytes(take(stream)?);
         let length = u32::from_be_bytes(take(stream)?);
         if magic != OPTION_REPLY_MAGIC || length > MAX_OPTION_REPLY {
-            return Ok(Err(format!("broken option reply, {length} bytes")));
+            return Err(io::Error::other(format!("broken option reply, {length} bytes")));
         }
         let mut data = vec![0; length as usize];
         stream.read_exact(&mut data)?;
         match kind {
-            REPLY_ACK => return Ok(found.ok_or("no size was announced".into())),
+            REPLY_ACK => return found.ok_or_else(|| io::Error::other("no size was announced")),
             REPLY_INFO if data.len() == 12 && data[..2] == INFO_EXPORT.to_be_bytes() => {
                 let size = u64::from_be_bytes(data[2..10].try_into().expect("8 bytes"));
                 found = Some((size, u16::from_be_bytes([data[10], data[11]])));
@@ -244,7 +218,8 @@ fn negotiate(stream: &mut TcpStream, export: &str) -> io::Result<Result<(u64, u1
             _ => {
                 let error = kind & !REPLY_ERROR;
                 let text = String::from_utf8_lossy(&data);
-                return Ok(Err(format!("export {export:?} refused (error {error}): {text}")));
+                let problem = format!("export {export:?} refused (error {error}): {text}");
+                return Err(io::Error::other(problem));
             }
         }
     }

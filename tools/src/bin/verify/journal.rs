@@ -147,6 +147,12 @@ mod tests {
         kept.iter().map(|v| v.split(':').next().unwrap()).collect()
     }
 
+    /// Has a write of all blocks go unanswered, and then reads `found` back.
+    fn settle(journal: &mut Journal, content: Content, found: &[Content]) {
+        journal.unanswered(0..found.len(), content);
+        journal.settle(&journal.unsettled()[0], found);
+    }
+
     #[test]
     fn an_acknowledged_write_must_be_there() {
         let mut journal = Journal::new(4, true);
@@ -180,9 +186,7 @@ mod tests {
     #[test]
     fn a_late_write_after_a_newer_one_is_a_ghost() {
         let mut journal = Journal::new(1, true);
-        journal.unanswered(0..1, Write(1));
-        let write = journal.unsettled().remove(0);
-        journal.settle(&write, &[Zero]);
+        settle(&mut journal, Write(1), &[Zero]);
         journal.acknowledged(0..1, Write(2));
         journal.observed(0, Write(1));
         assert_eq!(kinds(&journal), ["ghost"]);
@@ -198,9 +202,7 @@ mod tests {
         ] {
             let mut journal = Journal::new(2, true);
             journal.acknowledged(1..2, Write(1));
-            journal.unanswered(0..2, Write(9));
-            let write = journal.unsettled().remove(0);
-            journal.settle(&write, &found);
+            settle(&mut journal, Write(9), &found);
             assert_eq!(kinds(&journal), expected, "{found:?}");
             assert!(journal.unsettled().is_empty());
         }
@@ -210,9 +212,7 @@ mod tests {
     fn zeroes_over_zeroes_are_not_torn() {
         let mut journal = Journal::new(2, true);
         journal.acknowledged(1..2, Write(1));
-        journal.unanswered(0..2, Zero);
-        let write = journal.unsettled().remove(0);
-        journal.settle(&write, &[Zero, Write(1)]);
+        settle(&mut journal, Zero, &[Zero, Write(1)]);
         assert!(kinds(&journal).is_empty());
     }
 
@@ -225,9 +225,7 @@ mod tests {
         ] {
             let mut journal = Journal::new(2, false);
             journal.acknowledged(0..1, Write(1));
-            journal.unanswered(0..2, content);
-            let write = journal.unsettled().remove(0);
-            journal.settle(&write, &found);
+            settle(&mut journal, content, &found);
             assert_eq!(kinds(&journal), expected, "{found:?}");
         }
     }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use ballast_pattern::{self as pattern, BLOCK, Content};
 
-use crate::client::{Client, Command, NO_SPACE, Receiver};
+use crate::client::{Client, Command, NO_SPACE};
 use crate::journal::Journal;
 use crate::meter::Meter;
 
@@ -39,7 +39,7 @@ pub struct Settings {
     zeroes: u32,
     /// Seed of offsets, sizes and contents.
     #[arg(long, default_value_t = 1)]
-    pub seed: u64,
+    seed: u64,
     /// The region holds zeroes now; without this, a block counts from its first write on.
     #[arg(long)]
     expect_zeroes: bool,
@@ -55,19 +55,6 @@ impl Settings {
     pub fn patience(&self) -> Duration {
         Duration::from_secs(self.patience)
     }
-
-    /// The longest request, in blocks.
-    fn max_blocks(&self) -> usize {
-        (self.max_kib as usize * 1024 / BLOCK).max(1)
-    }
-}
-
-#[derive(Debug)]
-pub enum Ended {
-    /// The load was stopped, and every request was answered.
-    Stopped,
-    /// The connection broke, for this reason.
-    Lost(String),
 }
 
 #[derive(Debug, Clone)]
@@ -130,16 +117,13 @@ impl Load {
         self.changed.notify_all();
     }
 
-    /// Loads over this connection until it breaks or the load is stopped.
-    pub fn run(&self, mut client: Client) -> Ended {
+    /// Loads over this connection until the load is stopped and every request is answered. The
+    /// error says why the connection broke before that.
+    pub fn run(&self, client: Client) -> Result<(), String> {
         self.state().broken = None;
-        let receiver = match client.receiver() {
-            Ok(receiver) => receiver,
-            Err(error) => return Ended::Lost(error.to_string()),
-        };
         std::thread::scope(|scope| {
-            let receiving = scope.spawn(|| self.receive(receiver));
-            if let Err(error) = self.send(&mut client) {
+            let receiving = scope.spawn(|| self.receive(&client));
+            if let Err(error) = self.send(&client) {
                 self.break_off(error.to_string());
             }
             if self.state().broken.is_some() {
@@ -152,7 +136,7 @@ impl Load {
         let mut state = self.state();
         let Some(reason) = state.broken.take() else {
             state.meter.close();
-            return Ended::Stopped;
+            return Ok(());
         };
         for request in std::mem::take(&mut state.in_flight).into_values() {
             state.busy[request.blocks.clone()].fill(false);
@@ -161,7 +145,7 @@ impl Load {
                 state.journal.unanswered(request.blocks, request.content);
             }
         }
-        Ended::Lost(reason)
+        Err(reason)
     }
 
     fn break_off(&self, reason: String) {
@@ -170,7 +154,7 @@ impl Load {
     }
 
     /// Sends requests until told to stop, then waits for the last answers.
-    fn send(&self, client: &mut Client) -> io::Result<()> {
+    fn send(&self, client: &Client) -> io::Result<()> {
         let mut data = Vec::new();
         while let Some((cookie, request)) = self.next_request() {
             let length = request.blocks.len() * BLOCK;
@@ -206,10 +190,10 @@ impl Load {
     }
 
     /// Takes answers until the connection ends.
-    fn receive(&self, mut receiver: Receiver) {
-        let mut buffer = vec![0; self.settings.max_blocks() * BLOCK];
+    fn receive(&self, client: &Client) {
+        let mut buffer = Vec::new();
         loop {
-            if let Err(error) = self.receive_one(&mut receiver, &mut buffer) {
+            if let Err(error) = self.receive_one(client, &mut buffer) {
                 let finished = self.state().is_finished();
                 if !finished {
                     self.break_off(error.to_string());
@@ -220,8 +204,8 @@ impl Load {
         }
     }
 
-    fn receive_one(&self, receiver: &mut Receiver, buffer: &mut [u8]) -> io::Result<()> {
-        let (cookie, error) = receiver.reply(&|| self.should_stop())?;
+    fn receive_one(&self, client: &Client, buffer: &mut Vec<u8>) -> io::Result<()> {
+        let (cookie, error) = client.reply(&|| self.should_stop())?;
         let request = self.state().in_flight.get(&cookie).cloned();
         let Some(request) = request else {
             self.state().journal.violation(format!("protocol: an answer to nothing, {cookie}"));
@@ -230,17 +214,21 @@ impl Load {
         let blocks = request.blocks.clone();
         let mut found = Vec::new();
         if request.command == Command::Read && error == 0 {
-            let data = &mut buffer[..blocks.len() * BLOCK];
-            receiver.fill(data, &|| self.should_stop())?;
-            let seed = self.settings.seed;
-            let each = blocks.clone().zip(data.as_chunks::<BLOCK>().0);
-            found.extend(each.map(|(b, data)| pattern::recognise(data, seed, b as u64)));
+            buffer.resize(blocks.len() * BLOCK, 0);
+            client.fill(buffer, &|| self.should_stop())?;
+            found = self.recognise(blocks.start, buffer);
         }
         let mut state = self.state();
         state.in_flight.remove(&cookie);
         state.busy[blocks.clone()].fill(false);
         state.answered(&request, error, &found, self.settings.allow_no_space);
         Ok(())
+    }
+
+    /// What each block holds that was read from block `first` on.
+    pub fn recognise(&self, first: usize, data: &[u8]) -> Vec<Content> {
+        let each = (first as u64..).zip(data.as_chunks::<BLOCK>().0);
+        each.map(|(block, data)| pattern::recognise(data, self.settings.seed, block)).collect()
     }
 
     /// Whether an answer is overdue, or none is to come.
@@ -263,8 +251,9 @@ impl State {
 
     /// A request on blocks that nothing in flight touches.
     fn choose(&mut self, settings: &Settings) -> Option<(u64, Request)> {
+        let max_blocks = (settings.max_kib as usize * 1024 / BLOCK).max(1);
         for _ in 0..ATTEMPTS {
-            let count = 1 + self.random(settings.max_blocks().min(self.busy.len()));
+            let count = 1 + self.random(max_blocks.min(self.busy.len()));
             let first = self.random(self.busy.len() - count + 1);
             let blocks = first..first + count;
             if self.busy[blocks.clone()].iter().any(|busy| *busy) {

@@ -23,8 +23,8 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use serde_json::json;
 
-use client::{Client, NbdUri};
-use load::{Ended, Load, Settings};
+use client::{Client, ClientError, NbdUri};
+use load::{Load, Settings};
 
 /// Loads a volume over NBD through failures, and checks that nothing acknowledged was lost.
 #[derive(Parser, Debug)]
@@ -62,7 +62,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs the load, reads back and reports. Returns whether all checks passed.
-fn run(arguments: &Arguments) -> Result<bool, client::ClientError> {
+fn run(arguments: &Arguments) -> Result<bool, ClientError> {
     let patience = arguments.settings.patience();
     let mut next = 0;
     let mut connection = reconnect(&arguments.uris, &mut next, patience)?;
@@ -73,34 +73,28 @@ fn run(arguments: &Arguments) -> Result<bool, client::ClientError> {
     loop {
         let served = connection.uri.to_string();
         report::event("connected", json!({ "uri": served }));
-        match load.run(connection) {
-            Ended::Stopped => break,
-            Ended::Lost(reason) => report::lost(&served, &reason),
-        }
+        let Err(reason) = load.run(connection) else { break };
+        report::lost(&served, &reason);
         connection = settled(arguments, &load, &mut next)?;
     }
     let through = if arguments.verify_all { arguments.uris.len() } else { 1 };
     for turn in 0..through {
         let uris =
             if arguments.verify_all { &arguments.uris[turn..=turn] } else { &arguments.uris };
-        let mut connection = reconnect(uris, &mut 0, patience)?;
-        readback::everything(&load, &mut connection)?;
+        let connection = reconnect(uris, &mut 0, patience)?;
+        readback::everything(&load, &connection)?;
         connection.disconnect();
     }
     Ok(report::finish(&load))
 }
 
 /// Reconnects and reads back every unanswered write.
-fn settled(
-    arguments: &Arguments,
-    load: &Load,
-    next: &mut usize,
-) -> Result<Client, client::ClientError> {
+fn settled(arguments: &Arguments, load: &Load, next: &mut usize) -> Result<Client, ClientError> {
     let patience = arguments.settings.patience();
     let start = Instant::now();
     loop {
-        let mut connection = reconnect(&arguments.uris, next, patience)?;
-        match readback::settle(load, &mut connection) {
+        let connection = reconnect(&arguments.uris, next, patience)?;
+        match readback::settle(load, &connection) {
             Ok(()) => return Ok(connection),
             Err(error) if start.elapsed() > patience => return Err(error),
             Err(error) => report::lost(&connection.uri.to_string(), &error.to_string()),
@@ -124,11 +118,7 @@ fn stop_later(arguments: &Arguments, load: &Arc<Load>) {
 }
 
 /// Tries the addresses in turn until one serves the volume.
-fn reconnect(
-    uris: &[NbdUri],
-    next: &mut usize,
-    patience: Duration,
-) -> Result<Client, client::ClientError> {
+fn reconnect(uris: &[NbdUri], next: &mut usize, patience: Duration) -> Result<Client, ClientError> {
     let start = Instant::now();
     loop {
         let uri = &uris[*next % uris.len()];

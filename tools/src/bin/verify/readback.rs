@@ -7,9 +7,9 @@ use std::io;
 use std::ops::Range;
 use std::time::Instant;
 
-use ballast_pattern::{self as pattern, BLOCK, Content};
+use ballast_pattern::{BLOCK, Content};
 
-use crate::client::{Client, ClientError, Command, Receiver};
+use crate::client::{Client, ClientError, Command};
 use crate::load::Load;
 
 /// Blocks in one read of the final pass: 1 MiB.
@@ -19,24 +19,23 @@ const RUN: usize = 256;
 ///
 /// # Errors
 /// When this connection breaks too; the remaining writes stay unsettled.
-pub fn settle(load: &Load, client: &mut Client) -> Result<(), ClientError> {
+pub fn settle(load: &Load, client: &Client) -> Result<(), ClientError> {
     let unsettled = load.state().journal.unsettled();
-    let mut reader = Reader::new(load, client)?;
     for write in unsettled {
-        let found = reader.read(write.blocks.clone())?;
+        let found =
+            read(load, client, write.blocks.clone()).map_err(|error| client.broken(error))?;
         load.state().journal.settle(&write, &found);
     }
     Ok(())
 }
 
 /// Reads the whole region and compares it with the journal.
-pub fn everything(load: &Load, client: &mut Client) -> Result<(), ClientError> {
+pub fn everything(load: &Load, client: &Client) -> Result<(), ClientError> {
     settle(load, client)?;
     let total = load.state().journal.len();
-    let mut reader = Reader::new(load, client)?;
     for first in (0..total).step_by(RUN) {
         let blocks = first..(first + RUN).min(total);
-        let found = reader.read(blocks.clone())?;
+        let found = read(load, client, blocks.clone()).map_err(|error| client.broken(error))?;
         let mut state = load.state();
         for (block, content) in blocks.zip(found) {
             if state.journal.is_known(block) {
@@ -47,39 +46,17 @@ pub fn everything(load: &Load, client: &mut Client) -> Result<(), ClientError> {
     Ok(())
 }
 
-struct Reader<'a> {
-    load: &'a Load,
-    client: &'a mut Client,
-    receiver: Receiver,
-    buffer: Vec<u8>,
-}
-
-impl<'a> Reader<'a> {
-    fn new(load: &'a Load, client: &'a mut Client) -> Result<Reader<'a>, ClientError> {
-        let receiver = client.receiver().map_err(|problem| client.broken(problem))?;
-        Ok(Reader { load, client, receiver, buffer: Vec::new() })
+fn read(load: &Load, client: &Client, blocks: Range<usize>) -> io::Result<Vec<Content>> {
+    let cookie = u64::MAX - blocks.start as u64;
+    let mut data = vec![0; blocks.len() * BLOCK];
+    let offset = (blocks.start * BLOCK) as u64;
+    client.send(Command::Read, cookie, offset, data.len() as u32, &[])?;
+    let start = Instant::now();
+    let should_stop = || start.elapsed() > load.settings.patience();
+    let (answered, error) = client.reply(&should_stop)?;
+    if answered != cookie || error != 0 {
+        return Err(io::Error::other(format!("read of blocks {blocks:?}: error {error}")));
     }
-
-    fn read(&mut self, blocks: Range<usize>) -> Result<Vec<Content>, ClientError> {
-        self.try_read(blocks).map_err(|problem| self.client.broken(problem))
-    }
-
-    fn try_read(&mut self, blocks: Range<usize>) -> io::Result<Vec<Content>> {
-        let cookie = u64::MAX - blocks.start as u64;
-        let length = blocks.len() * BLOCK;
-        let offset = (blocks.start * BLOCK) as u64;
-        self.client.send(Command::Read, cookie, offset, length as u32, &[])?;
-        let start = Instant::now();
-        let patience = self.load.settings.patience();
-        let should_stop = move || start.elapsed() > patience;
-        let (answered, error) = self.receiver.reply(&should_stop)?;
-        if answered != cookie || error != 0 {
-            return Err(io::Error::other(format!("read of blocks {blocks:?}: error {error}")));
-        }
-        self.buffer.resize(length, 0);
-        self.receiver.fill(&mut self.buffer, &should_stop)?;
-        let seed = self.load.settings.seed;
-        let each = blocks.zip(self.buffer.as_chunks::<BLOCK>().0);
-        Ok(each.map(|(block, data)| pattern::recognise(data, seed, block as u64)).collect())
-    }
+    client.fill(&mut data, &should_stop)?;
+    Ok(load.recognise(blocks.start, &data))
 }

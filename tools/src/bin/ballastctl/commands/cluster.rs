@@ -1,7 +1,7 @@
 //! `ballastctl cluster`: creation, the feature level, settings, certificates and TLS.
 
 use std::path::PathBuf;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use ballast_api::{Client, v1};
 use ballast_block::attributes::Attribute;
@@ -9,7 +9,7 @@ use ballast_block::{ClusterId, Level};
 use ballast_cluster::security::Traffic;
 use ballast_secure::{Authority, Identity, Key, Order, Role};
 use ballast_tools::table::fields;
-use ballast_tools::time::show_time;
+use ballast_tools::time::{now_ms, show_time};
 use clap::{Args, Subcommand};
 
 use super::trash;
@@ -201,13 +201,10 @@ fn level_text(answer: &v1::ClusterLevelResponse) -> String {
     format!("level {level}; in the way of {next}:\n{in_the_way}")
 }
 
-fn now() -> u64 {
-    UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs())
-}
-
 impl InitCa {
     fn run(&self, cx: &Context) -> Result<String, Failure> {
-        Authority::new(ClusterId(self.cluster), Key::generate()?, now())?.write(&self.out)?;
+        Authority::new(ClusterId(self.cluster), Key::generate()?, now_ms() / 1000)?
+            .write(&self.out)?;
         let (cluster_id, folder) = (self.cluster.to_string(), self.out.display().to_string());
         Ok(cx.show(&object!(cluster_id, folder), || {
             format!("made a CA for cluster {cluster_id} in {folder}: keep it off the nodes\n")
@@ -218,7 +215,7 @@ impl InitCa {
 impl Issue {
     fn run(&self, cx: &Context) -> Result<String, Failure> {
         let (identity, lifetime) = (Identity::new(self.role, &self.name)?, self.days * DAY_SECONDS);
-        let (addresses, issued) = (self.address.clone(), now());
+        let (addresses, issued) = (self.address.clone(), now_ms() / 1000);
         let order = Order { identity, addresses, issued, lifetime: Duration::from_secs(lifetime) };
         Authority::read(&self.ca)?.issue(&order, &Key::generate()?)?.write(&self.out)?;
         let (identity, folder) = (order.identity.to_string(), self.out.display().to_string());

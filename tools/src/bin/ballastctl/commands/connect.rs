@@ -8,6 +8,8 @@ use ballast_attach::servers;
 use ballast_nvme_tcp::names::{OPTIONS, Subsystem, host_id, host_nqn};
 use serde::Serialize;
 
+use crate::context::Found;
+
 /// Says `Y` if the kernel joins the paths of a subsystem into one disk.
 const MULTIPATH: &str = "/sys/module/nvme_core/parameters/multipath";
 
@@ -57,9 +59,8 @@ pub fn why_no_nvme(nodes: &[v1::Node]) -> Option<String> {
 /// `None` if the cluster does not serve NVMe. Failure is no error: the lease is granted already.
 pub async fn nvme(client: &Client, nodes: &[v1::Node], lease: &v1::Lease) -> Option<Nvme> {
     nodes.iter().find(|node| !node.nvme_address.is_empty())?;
-    let request = v1::GetVolumeRequest { volume: lease.volume_id.clone(), fresh: false };
-    let answer = client.get_volume(request).await.ok()?;
-    let first = servers::first_node(&answer.volume?, lease.epoch);
+    let Found { volume, answer } = Found::read(client, &lease.volume_id, false).await.ok()?;
+    let first = servers::first_node(&volume, lease.epoch);
     let paths = servers::nvme_paths(&lease.host, first, &answer.replicas, nodes)?;
     let has_replica =
         |node: &&v1::Node| answer.replicas.iter().any(|replica| replica.node == node.id);

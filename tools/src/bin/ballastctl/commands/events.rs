@@ -3,7 +3,6 @@
 //! The hash of `--head` and `--check` stands for all events up to one. It is computed here from the
 //! events that the node shows, so a node can't show other ones.
 
-use std::fmt;
 use std::str::FromStr;
 
 use ballast_api::v1;
@@ -12,6 +11,7 @@ use ballast_cluster::notices::{ChainHash, Event};
 use ballast_tools::table::printable;
 use ballast_tools::time::show_time;
 use clap::Args;
+use derive_more::Display;
 use serde::Serialize;
 
 use crate::context::Context;
@@ -72,8 +72,9 @@ fn line(event: &v1::Event) -> String {
     printable(&format!("{}  {}  ({})", show_time(event.at_ms), event.text, event.by))
 }
 
-/// An event's number, and the hash up to it in hexadecimal digits. Written `NUMBER:HASH`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+/// An event's number, and the hash up to it in hexadecimal digits.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Display)]
+#[display("{number}:{hash}")]
 struct Head {
     number: u64,
     hash: String,
@@ -99,12 +100,6 @@ impl FromStr for Head {
         parts
             .and_then(head)
             .ok_or("give the whole line that `ballastctl events --head` has printed")
-    }
-}
-
-impl fmt::Display for Head {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.number, self.hash)
     }
 }
 
@@ -143,7 +138,6 @@ fn check(heads: &[Head], kept: &Head) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]

@@ -7,8 +7,8 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use super::{node, plan, status};
-use crate::context::Context;
-use crate::failure::{Failure, required};
+use crate::context::{Context, Found};
+use crate::failure::Failure;
 use crate::output::{node_or_dash, object, or_dash, table, yes_or_no};
 
 #[derive(Debug, Subcommand)]
@@ -36,14 +36,12 @@ pub struct Place<'a> {
 impl ExplainCommand {
     pub async fn run(&self, cx: &Context) -> Result<String, Failure> {
         let Self::Volume { volume } = self;
-        let request = v1::GetVolumeRequest { volume: volume.clone(), fresh: false };
-        let found = cx.client.get_volume(request).await?;
-        let volume = required(found.volume.as_ref(), "volume")?;
+        let Found { volume, answer: found } = &Found::read(&cx.client, volume, false).await?;
         let nodes = cx.client.list_nodes(v1::ListNodesRequest {}).await?.nodes;
         let status = cx.client.get_status(v1::GetStatusRequest {}).await?;
         let request = v1::GetPlanRequest { volume: volume.id.clone(), ..Default::default() };
         let plan = cx.client.get_plan(request).await?;
-        let (replicas, why_leader) = (places(&found, &nodes), non_empty(&found.leader_reason));
+        let (replicas, why_leader) = (places(found, &nodes), non_empty(&found.leader_reason));
         let reasons = Vec::from_iter(reasons(&status, volume, &replicas).cloned());
         let text = || {
             let why_leader = why_leader.map_or_default(|why| format!(": {why}"));

@@ -1,5 +1,3 @@
-//! `ballastctl node`.
-
 use std::time::Duration;
 
 use ballast_api::json::non_empty;

@@ -1,5 +1,3 @@
-//! `ballastctl pool`.
-
 use ballast_api::json::non_empty;
 use ballast_api::v1;
 use ballast_block::show::show_size;
@@ -85,14 +83,10 @@ pub struct AcceptLoss {
 impl PoolCommand {
     pub fn prompt(&self) -> Option<Prompt<'_>> {
         let Self::Replace { node, yes: false, .. } = self else { return None };
-        Some(Prompt {
-            question: format!(
-                "The pool of {node} will never serve again. Type {node} to abandon it"
-            ),
-            name: node,
-            not_done: format!("the pool of {node} was not abandoned"),
-            name_label: "the node's name",
-        })
+        let question =
+            format!("The pool of {node} will never serve again. Type {node} to abandon it");
+        let not_done = format!("the pool of {node} was not abandoned");
+        Some(Prompt { question, name: node, not_done, name_label: "the node's name" })
     }
 
     pub async fn run(&self, cx: &Context) -> Result<String, Failure> {

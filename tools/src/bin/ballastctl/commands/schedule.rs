@@ -1,5 +1,3 @@
-//! `ballastctl schedule`.
-
 use ballast_api::json::non_empty;
 use ballast_api::{Client, v1};
 use ballast_block::attributes::parse_time;

@@ -13,7 +13,9 @@ use crate::context::Context;
 use crate::failure::{Failure, required};
 use crate::lookup::{Kind, Named};
 use crate::once::Once;
-use crate::output::{exact_size, existed_note, natural_key, object, or_dash, some_names, table};
+use crate::output::{
+    exact_size, existed_note, joined, natural_key, object, or_dash, some_names, table,
+};
 use crate::prompt::Prompt;
 
 const CREATE_HELP: &str = "\
@@ -316,9 +318,7 @@ fn summary(snapshot: &v1::Snapshot) -> String {
         ("Phase", snapshot.phase_name().to_owned()),
         ("Created", show_time(snapshot.created_at_ms)),
     ];
-    if !snapshot.clones.is_empty() {
-        shown.push(("Clones", snapshot.clones.join(", ")));
-    }
+    shown.extend(joined(&snapshot.clones).map(|names| ("Clones", names)));
     fields(&shown)
 }
 

@@ -1,5 +1,3 @@
-//! `ballastctl trash`.
-
 use ballast_api::v1;
 use ballast_block::show::{show_seconds, show_size};
 use ballast_tools::time::show_time;

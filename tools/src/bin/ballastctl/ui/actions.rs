@@ -5,10 +5,12 @@
 use ballast_api::{Client, v1};
 use ballast_cluster::{check_snapshot_name, check_volume_name};
 use clap::Parser;
+use tonic::Status;
 
 use super::query::Query;
 use super::survey::Survey;
 use crate::commands::Cli;
+use crate::context::Found;
 use crate::failure::{Failure, required};
 
 pub struct Action {
@@ -176,6 +178,13 @@ pub struct Subject {
     pub backup: Option<String>,
 }
 
+/// An action, with what it is about and what its form has.
+pub struct Asked<'a> {
+    pub action: &'static Action,
+    pub subject: Subject,
+    pub form: &'a Query,
+}
+
 impl Subject {
     pub fn name(&self) -> Option<&str> {
         let of_volumes = self
@@ -211,7 +220,7 @@ impl Action {
             About::Backup => subject.backup = Some(id.to_owned()),
             About::Node => {
                 let found = survey.nodes.iter().find(|node| node.id.to_string() == id);
-                let unknown = || tonic::Status::not_found(format!("there is no node {id:?}"));
+                let unknown = || Status::not_found(format!("there is no node {id:?}"));
                 subject.node = Some(found.ok_or_else(unknown)?.clone());
             }
             About::Snapshot => {
@@ -224,15 +233,12 @@ impl Action {
             }
         }
         if self.words.contains("VOLUME") {
-            let found = client.get_volume(v1::GetVolumeRequest { volume, fresh: true }).await?;
-            subject.has_unleased_writer = found.writers.iter().any(|writer| writer.epoch == 0);
-            let found = required(found.volume, "volume")?;
-            if found.phase() == v1::VolumePhase::Deleting {
-                return Err(
-                    tonic::Status::not_found(format!("volume {} is deleted", found.name)).into()
-                );
+            let Found { volume, answer } = Found::read(client, &volume, true).await?;
+            subject.has_unleased_writer = answer.writers.iter().any(|writer| writer.epoch == 0);
+            if volume.phase() == v1::VolumePhase::Deleting {
+                return Err(Status::not_found(format!("volume {} is deleted", volume.name)).into());
             }
-            subject.volume = Some(found);
+            subject.volume = Some(volume);
         }
         Ok(subject)
     }

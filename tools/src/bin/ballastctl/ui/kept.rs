@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use ballast_api::{Client, rpc, v1};
+use ballast_tools::time::now_ms;
 use tokio::sync::watch;
 use tonic::Status;
 
 use super::limits::{CURRENT_MS_MAX, PAUSE_MS_MIN, PULSE, ROWS_MAX};
-use super::pace::now_ms;
 use super::watch::Seen;
 use crate::failure::Failure;
 
@@ -59,13 +59,8 @@ struct Entry<T> {
     last: watch::Sender<Option<Last<T>>>,
 }
 
+#[derive(Default)]
 struct Kept<T>(RefCell<VecDeque<Rc<Entry<T>>>>);
-
-impl<T> Default for Kept<T> {
-    fn default() -> Self {
-        Self(RefCell::default())
-    }
-}
 
 impl<T: 'static> Kept<T> {
     fn entry(&self, key: &str) -> Rc<Entry<T>> {

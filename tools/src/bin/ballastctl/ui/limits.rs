@@ -1,5 +1,3 @@
-//! The page's limits and pauses.
-
 use std::time::Duration;
 
 /// Open connections. A browser makes six; further ones wait.

@@ -1,17 +1,10 @@
 //! When a list is asked for again. The pause grows with the list, so a large cluster spends no more
 //! on the page than a small one.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use super::limits::PAUSE_MS_MIN;
 
 /// How many surveys a change of the cluster may bring forward, one after the other.
 const EARLY_SURVEYS_MAX: u64 = 4;
-
-/// By the wall clock, which unlike the monotonic one goes on while a laptop sleeps.
-pub fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_millis() as u64)
-}
 
 #[derive(Default)]
 pub struct Pace {

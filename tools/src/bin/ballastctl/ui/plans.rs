@@ -10,7 +10,7 @@ use ballast_block::key::DEFAULT_KEY;
 use ballast_block::show::{show_seconds, show_size};
 use ballast_tools::time::show_time;
 
-use super::actions::{Action, Subject};
+use super::actions::Asked;
 use super::limits::OVERVIEW_ROWS_MAX;
 use super::query::Query;
 use super::survey::Survey;
@@ -40,16 +40,17 @@ impl Plan {
     fn of(steps: impl IntoIterator<Item = String>) -> Self {
         Self { steps: steps.into_iter().collect(), ..Self::default() }
     }
+
+    /// One that destroys data of this volume.
+    fn destructive(volume: &v1::Volume, steps: impl IntoIterator<Item = String>) -> Self {
+        Self { to_type: Some(volume.name.clone()), ..Self::of(steps) }
+    }
 }
 
-pub async fn plan(
-    client: &Client,
-    survey: &Survey,
-    (action, subject): (&Action, &Subject),
-    form: &Query,
-) -> Result<Plan, Failure> {
+pub async fn plan(client: &Client, survey: &Survey, asked: &Asked<'_>) -> Result<Plan, Failure> {
+    let Asked { action, subject, form } = asked;
     let (new, of) = (form.get("name"), subject.name().unwrap_or_default());
-    let preview = match request(action, subject, form) {
+    let preview = match request(asked) {
         None => Ok(v1::PreviewResponse::default()),
         request => client.preview(v1::PreviewRequest { request }).await,
     };
@@ -85,12 +86,12 @@ pub async fn plan(
         }
         Err(_) => plan.warnings.push(NO_PREVIEW.to_owned()),
     }
-    plan.warnings.extend(warnings((action, subject), form));
+    plan.warnings.extend(warnings(asked));
     Ok(plan)
 }
 
 /// The request that an action's command sends, if the cluster can preview it.
-fn request(action: &Action, subject: &Subject, form: &Query) -> Option<Request> {
+fn request(Asked { action, subject, form }: &Asked<'_>) -> Option<Request> {
     let volume = subject.volume.as_ref().map_or_default(|volume| volume.id.clone());
     Some(match action.key {
         "create" => Request::CreateVolume(v1::CreateVolumeRequest {
@@ -118,7 +119,7 @@ fn request(action: &Action, subject: &Subject, form: &Query) -> Option<Request> 
 }
 
 /// What holds for several actions.
-fn warnings((action, subject): (&Action, &Subject), form: &Query) -> Vec<String> {
+fn warnings(Asked { action, subject, form }: &Asked<'_>) -> Vec<String> {
     let (volume, is_among) = (subject.volume.as_ref(), |keys: &[&str]| keys.contains(&action.key));
     let claim = volume.and_then(v1::Volume::claim_name);
     let claim = claim.filter(|_| is_among(&["grow", "limits", "replicas", "delete"]));
@@ -207,10 +208,10 @@ fn replicas(volume: &v1::Volume, wanted: u32) -> Plan {
         format!("The replicas of {name} go from {replicas} to {wanted}, while hosts go on.");
     match wanted.cmp(replicas) {
         // The count may be higher by the time that the plan is confirmed.
-        _ if volume.change.is_some() => Plan {
-            to_type: Some(name.clone()),
-            ..Plan::of([format!("The replicas of {name} are changing. It is to have {wanted}.")])
-        },
+        _ if volume.change.is_some() => {
+            let step = format!("The replicas of {name} are changing. It is to have {wanted}.");
+            Plan::destructive(volume, [step])
+        }
         std::cmp::Ordering::Equal => {
             Plan::of([format!("Volume {name} has that many. Nothing changes.")])
         }
@@ -218,13 +219,10 @@ fn replicas(volume: &v1::Volume, wanted: u32) -> Plan {
             let bytes = show_size(used_bytes.unwrap_or(0) + volume.snapshot_bytes.unwrap_or(0));
             Plan::of([change, format!("Each new replica copies about {bytes}.")])
         }
-        std::cmp::Ordering::Less => Plan {
-            to_type: Some(name.clone()),
-            ..Plan::of([
-                change,
-                "All of it is verified first. Then the other copies are deleted.".to_owned(),
-            ])
-        },
+        std::cmp::Ordering::Less => {
+            let order = "All of it is verified first. Then the other copies are deleted.";
+            Plan::destructive(volume, [change, order.to_owned()])
+        }
     }
 }
 
@@ -241,17 +239,16 @@ fn delete(volume: &v1::Volume, preview: Option<&v1::DeleteVolumeResponse>) -> Pl
             format!("Volume {name} is deleted. The trash keeps it for {}.", show_seconds(seconds))
         }
     };
-    let plan = Plan::of([fate, "Its snapshots, clones and backups stay.".to_owned()]);
-    Plan { to_type: Some(name.clone()), ..plan }
+    Plan::destructive(volume, [fate, "Its snapshots, clones and backups stay.".to_owned()])
 }
 
 fn roll_back(volume: &v1::Volume, snapshot: &v1::Snapshot) -> Plan {
     let (name, time) = (&volume.name, show_time(snapshot.created_at_ms));
-    let plan = Plan::of([
+    let steps = [
         format!("Volume {name} gets what it held at {time}, from snapshot {}.", snapshot.name),
         "No host can use it meanwhile. What it holds now is kept as a new snapshot.".to_owned(),
-    ]);
-    Plan { to_type: Some(name.clone()), ..plan }
+    ];
+    Plan::destructive(volume, steps)
 }
 
 async fn of_node(client: &Client, key: &str, node: &str, form: &Query) -> Result<Plan, Failure> {

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_api::{Client, v1};
+use ballast_tools::time::now_ms;
 use tonic::Status;
 
 use super::limits::OVERVIEW_ROWS_MAX;
-use super::pace::now_ms;
 use crate::commands::status::{ReasonLine, reason_lines};
 use crate::output::{natural_key, remember_names};
 

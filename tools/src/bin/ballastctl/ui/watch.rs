@@ -8,12 +8,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_api::{Client, v1};
+use ballast_tools::time::now_ms;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::limits::{CURRENT_MS_MAX, LIST_MS_PER_ITEM, PULSE};
-use super::pace::{Pace, now_ms};
+use super::pace::Pace;
 use super::samples::Samples;
 use super::survey::Survey;
 

@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use super::{attributes, standby, text};
 use crate::amounts::parse_size;
 use crate::commands::{job, schedule};
-use crate::context::{Context, get_volume};
+use crate::context::{Context, Found, get_volume};
 use crate::failure::{Failure, required};
 use crate::lookup::{Kind, Named};
 use crate::once::{Once, request_id};
@@ -278,20 +278,16 @@ struct Seen {
 impl Seen {
     /// Returns the volume if it is usable.
     async fn poll(&mut self, client: &Client, id: &str) -> Result<Option<v1::Volume>, Failure> {
-        match client.get_volume(v1::GetVolumeRequest { volume: id.to_owned(), fresh: false }).await
-        {
-            Ok(answer) => {
-                let volume = required(answer.volume, "volume")?;
-                if is_usable(&volume) {
-                    return Ok(Some(volume));
-                }
+        match Found::read(client, id, false).await {
+            Ok(Found { volume, .. }) if is_usable(&volume) => return Ok(Some(volume)),
+            Ok(Found { volume, answer }) => {
                 self.is_copied = volume.flattening || volume.change.is_some();
                 self.replicas = Some(answer.replicas);
             }
-            Err(status) if status.code() == Code::Unavailable => {
+            Err(Failure::Status(status)) if status.code() == Code::Unavailable => {
                 self.trouble = status.message().to_owned();
             }
-            Err(status) => return Err(status.into()),
+            Err(failure) => return Err(failure),
         }
         if let Ok(answer) = client.list_nodes(v1::ListNodesRequest {}).await {
             self.nodes = answer.nodes.into_iter().map(|node| (node.id, node)).collect();

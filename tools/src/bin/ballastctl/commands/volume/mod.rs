@@ -16,7 +16,7 @@ use serde::Serialize;
 use super::lease::{AcquireLease, ReleaseLease};
 use super::{top, verify};
 use crate::amounts::parse_size;
-use crate::context::Context;
+use crate::context::{Context, Found};
 use crate::failure::{Failure, required};
 use crate::load::Throttled;
 use crate::lookup::Named;
@@ -182,9 +182,7 @@ async fn show(cx: &Context, volume: &str) -> Result<String, Failure> {
         found: &'a v1::GetVolumeResponse,
         throttled: Option<Throttled>,
     }
-    let request = v1::GetVolumeRequest { volume: volume.to_owned(), fresh: false };
-    let found = &cx.client.get_volume(request).await?;
-    let volume = required(found.volume.as_ref(), "volume")?;
+    let Found { volume, answer: found } = &Found::read(&cx.client, volume, false).await?;
     let throttled = top::throttled(cx, volume).await;
     let note = throttled.map_or_default(|throttled| {
         format!("\nHeld back by its {} of the time\n", throttled.text())

@@ -8,7 +8,7 @@ use clap::Args;
 
 use super::attributes::Flags;
 use super::text;
-use crate::context::Context;
+use crate::context::{Context, Found};
 use crate::failure::{Failure, required};
 use crate::wait::{POLL, Poll, SLOW_POLL, Wait, wait_until};
 
@@ -92,7 +92,7 @@ impl Set {
         if attributes.is_empty() && disks.is_none() {
             match self.replicas {
                 // A count alone needs no planner, and is rejected at once if it can't begin.
-                Some(count) => return Ok(self.set_count(cx, count).await?.show(cx).await),
+                Some(count) => return Ok(show(cx, &self.set_count(cx, count).await?).await),
                 None if self.wait => {}
                 None => {
                     let message = "name what is to change, such as --replicas or --iops: see \
@@ -109,8 +109,8 @@ impl Set {
         Ok(cx.show_named(&seen.answer, || text::detail(&seen.volume, &seen.answer)).await)
     }
 
-    async fn set_count(&self, cx: &Context, count: u32) -> Result<Seen, Failure> {
-        let before = Seen::read(cx, &self.volume, true).await?.volume;
+    async fn set_count(&self, cx: &Context, count: u32) -> Result<Found, Failure> {
+        let before = Found::read(&cx.renewed(), &self.volume, true).await?.volume;
         let needs_verifying = matches!(count, 1 | 3) && count < before.replicas && !self.no_verify;
         // A node of release 0.2.0 drops replicas unverified, except for a goal.
         if needs_verifying && feature_level(cx).await? < VERIFYING_LEVEL {
@@ -147,7 +147,12 @@ impl Set {
     }
 
     /// Waits until the planner has begun the change to `count`, or with `--wait` has completed it.
-    async fn follow_count_goal(&self, cx: &Context, id: &str, count: u32) -> Result<Seen, Failure> {
+    async fn follow_count_goal(
+        &self,
+        cx: &Context,
+        id: &str,
+        count: u32,
+    ) -> Result<Found, Failure> {
         let has_begun = |volume: &v1::Volume| {
             volume.change.as_ref().is_some_and(|change| {
                 change.replicas == count && change.stage() != v1::ChangeStage::Cancelled
@@ -186,10 +191,10 @@ impl Move {
             }
             None => self.cancel(cx).await?,
         };
-        Ok(after.show(cx).await)
+        Ok(show(cx, &after).await)
     }
 
-    async fn begin(&self, cx: &Context, from: &str) -> Result<Seen, Failure> {
+    async fn begin(&self, cx: &Context, from: &str) -> Result<Found, Failure> {
         let [to_node, to_pool] = [&self.to, &self.to_pool].map(|to| to.clone().unwrap_or_default());
         let places = v1::ReplicaMove { from_node: from.to_owned(), to_node, to_pool };
         let (begun, volume) = (self.request(cx, Wish::Move(places)).await?, &self.volume);
@@ -203,12 +208,16 @@ impl Move {
             );
         }
         let after = follow(cx, &begun, Until::end_if(self.wait)).await?;
-        if self.with_source && self.wait { Seen::read(cx, volume, true).await } else { Ok(after) }
+        if self.with_source && self.wait {
+            Found::read(&cx.renewed(), volume, true).await
+        } else {
+            Ok(after)
+        }
     }
 
     /// Also says what has become of the volume's goal, which the output does not show.
-    async fn cancel(&self, cx: &Context) -> Result<Seen, Failure> {
-        let before = Seen::read(cx, &self.volume, true).await?.volume;
+    async fn cancel(&self, cx: &Context) -> Result<Found, Failure> {
+        let before = Found::read(&cx.renewed(), &self.volume, true).await?.volume;
         let begun = self.request(cx, Wish::Cancel(true)).await?;
         let after = watch(cx, &begun.volume_id, Until::end_if(self.wait)).await?;
         match (text::goal(&before), text::goal(&after.volume)) {
@@ -237,39 +246,24 @@ impl Move {
     }
 }
 
-/// An answer to `GetVolume`, and the volume in it.
-struct Seen {
-    volume: v1::Volume,
-    answer: v1::GetVolumeResponse,
-}
-
-impl Seen {
-    async fn read(cx: &Context, volume: &str, fresh: bool) -> Result<Self, Failure> {
-        let request = v1::GetVolumeRequest { volume: volume.to_owned(), fresh };
-        let answer = cx.renewed().get_volume(request).await?;
-        Ok(Self { volume: required(answer.volume.clone(), "volume")?, answer })
-    }
-
-    /// Says where the volume's replicas are, or how they are changing.
-    async fn show(&self, cx: &Context) -> String {
-        let Self { volume, answer } = self;
-        // A deleted source no longer has its name.
-        let is_deleted = volume.phase() == v1::VolumePhase::Deleting;
-        let name = if is_deleted { &volume.id } else { &volume.name };
-        let mut nodes = Vec::from_iter(answer.replicas.iter().map(|replica| replica.node));
-        nodes.sort_unstable();
-        let text = || match &volume.change {
-            Some(change) if change.blocked => {
-                format!("volume {name} is {}, but {}\n", text::change(change), change.progress)
-            }
-            Some(change) => {
-                let change = text::change(change);
-                format!("volume {name} is {change}: see `ballastctl volume show {name}`\n")
-            }
-            None => format!("volume {name} is on {}\n", text::node_names(&nodes)),
-        };
-        cx.show_named(answer, text).await
-    }
+/// Says where the volume's replicas are, or how they are changing.
+async fn show(cx: &Context, Found { volume, answer }: &Found) -> String {
+    // A deleted source no longer has its name.
+    let is_deleted = volume.phase() == v1::VolumePhase::Deleting;
+    let name = if is_deleted { &volume.id } else { &volume.name };
+    let mut nodes = Vec::from_iter(answer.replicas.iter().map(|replica| replica.node));
+    nodes.sort_unstable();
+    let text = || match &volume.change {
+        Some(change) if change.blocked => {
+            format!("volume {name} is {}, but {}\n", text::change(change), change.progress)
+        }
+        Some(change) => {
+            let change = text::change(change);
+            format!("volume {name} is {change}: see `ballastctl volume show {name}`\n")
+        }
+        None => format!("volume {name} is on {}\n", text::node_names(&nodes)),
+    };
+    cx.show_named(answer, text).await
 }
 
 /// How far a membership change must have come for a wait to end.
@@ -296,14 +290,16 @@ impl Until {
 }
 
 /// Waits for a volume's membership change. Only the time for which it is blocked is limited.
-async fn watch(cx: &Context, id: &str, until: Until) -> Result<Seen, Failure> {
-    let mut first = Some(Seen::read(cx, id, true).await?);
+async fn watch(cx: &Context, id: &str, until: Until) -> Result<Found, Failure> {
+    let mut first = Some(Found::read(&cx.renewed(), id, true).await?);
     wait_until(Wait::new(cx.options.timeout, POLL).through_outages(), async || {
         let seen = match first.take() {
             Some(first) => first,
-            None => match Seen::read(cx, id, false).await? {
+            None => match Found::read(&cx.renewed(), id, false).await? {
                 // The node that answers now may not have heard of the change yet.
-                copy if until.awaited(&copy.volume).is_none() => Seen::read(cx, id, true).await?,
+                copy if until.awaited(&copy.volume).is_none() => {
+                    Found::read(&cx.renewed(), id, true).await?
+                }
                 copy => copy,
             },
         };
@@ -328,7 +324,7 @@ async fn follow(
     cx: &Context,
     begun: &v1::ChangeReplicasResponse,
     until: Until,
-) -> Result<Seen, Failure> {
+) -> Result<Found, Failure> {
     let after = watch(cx, &begun.volume_id, until).await?;
     match non_empty(&after.volume.change_cancelled) {
         Some(why) if begun.changing => Err(cancelled(&after.volume, why)),
@@ -349,7 +345,7 @@ async fn follow_goal(
     id: &str,
     until: Until,
     is_over: impl Fn(&v1::Volume) -> bool,
-) -> Result<Seen, Failure> {
+) -> Result<Found, Failure> {
     wait_until(Wait::new(cx.options.timeout, SLOW_POLL), async || {
         let seen = watch(cx, id, until).await?;
         if is_over(&seen.volume) {

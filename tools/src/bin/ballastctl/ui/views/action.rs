@@ -11,19 +11,19 @@ use super::parts::{badge, more, nothing, prose, text};
 use super::{View, work};
 use crate::commands::Cli;
 use crate::commands::volume::text::limits;
+use crate::failure::Failure;
 use crate::ui::Site;
-use crate::ui::actions::{About, Action, Field, Input, Subject};
+use crate::ui::actions::{About, Action, Asked, Field, Input};
 use crate::ui::limits::OVERVIEW_ROWS_MAX;
 use crate::ui::plans::{self, Plan};
 use crate::ui::query::{Query, link};
 use crate::ui::runs::{self, Outcome, Run, Terms};
 use crate::ui::watch::Seen;
 
-/// An action, with what it is about and what its form has.
-struct Asked<'a> {
-    action: &'static Action,
-    subject: Subject,
-    form: &'a Query,
+impl From<Failure> for View {
+    fn from(failure: Failure) -> Self {
+        Self::refusal(&failure.to_string())
+    }
 }
 
 struct Planned {
@@ -45,12 +45,8 @@ impl<'a> Asked<'a> {
             let why = format!("There is no such action for {}.", seen.survey.caller);
             return Err(View { status: StatusCode::FORBIDDEN, ..View::refusal(&why) });
         };
-        let subject = action.subject(&site.client, &seen.survey, form.get("of")).await;
-        Ok(Self {
-            action,
-            subject: subject.map_err(|error| View::refusal(&error.to_string()))?,
-            form,
-        })
+        let subject = action.subject(&site.client, &seen.survey, form.get("of")).await?;
+        Ok(Self { action, subject, form })
     }
 
     fn title(&self) -> String {
@@ -92,12 +88,7 @@ impl<'a> Asked<'a> {
                 _ => form(seen, self, Some(&problem)),
             }
         })?;
-        let plan = plans::plan(&site.client, &seen.survey, (self.action, &self.subject), self.form);
-        Ok(Planned {
-            cli,
-            line,
-            plan: plan.await.map_err(|error| View::refusal(&error.to_string()))?,
-        })
+        Ok(Planned { cli, line, plan: plans::plan(&site.client, &seen.survey, self).await? })
     }
 
     fn hidden(&self, names: impl IntoIterator<Item = &'static str>) -> Markup {
