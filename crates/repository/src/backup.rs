@@ -12,17 +12,15 @@ use ballast_block::limits::VOLUME_BYTES_MAX;
 use uuid::Uuid;
 
 use crate::catalog::{Backup, Catalog, Origin, Pack, Unfinished};
-use crate::drops;
 use crate::error::Error;
-use crate::index::Kind;
 use crate::limits::{BACKUPS_MAX, COMMIT_EVERY_MS, NAME_BYTES_MAX, PACKS_MAX, Shape};
-use crate::lock;
 use crate::merge::{Found, Merge};
 use crate::names::{Generation, ObjectId};
-use crate::pack_builder::{Built, PackBuilder};
+use crate::pack::{Built, Kind, PackBuilder};
 use crate::reader::Piece;
 use crate::store::Pending;
 use crate::writer::Writer;
+use crate::{drops, lock};
 
 #[derive(Clone, Debug)]
 pub struct Request {

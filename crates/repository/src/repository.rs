@@ -1,17 +1,24 @@
-//! An open repository: its store, its master key, and the objects that belong to no series.
+//! An open repository: its store, and the objects that belong to no series.
+//!
+//! The *label* is the text that says what a folder or prefix is. Its last line is a sum, so that
+//! damage can't pass for a newer format or for another repository.
+//!
+//! The objects in `keys` hold the master key and the repository's id, sealed under one key file
+//! each. Without one, no backup can be read. So each is stored twice, with the same bytes, which
+//! lets the holder of another key compare them.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use futures_util::TryStreamExt;
 use uuid::Uuid;
+use zeroize::Zeroizing;
 
 use crate::error::{Damage, Error, Problem, split_damage};
-use crate::keys::{self, Master};
-use crate::label;
-use crate::limits::SMALL_OBJECT_BYTES_MAX;
+use crate::limits::{FORMAT, SMALL_OBJECT_BYTES_MAX};
 use crate::names::{Fingerprint, SeriesId};
-use crate::sealed::Secret;
+use crate::sealed::{Secret, open_all, seal_all};
 use crate::store::{Store, System, random};
 
 /// A repository whose key is known. Clones are cheap.
@@ -65,7 +72,7 @@ impl Repository {
         key: Secret,
     ) -> Result<Self, Error> {
         let label = store.get(Self::LABEL, 0..SMALL_OBJECT_BYTES_MAX).await?;
-        let labelled = label.as_deref().map_or(Ok(None), label::decode)?;
+        let labelled = label.as_deref().map_or(Ok(None), decode_label)?;
         let (given, mut damaged) = (Fingerprint::of(&key), None);
         for name in given.copies() {
             match split_damage(Master::get(&*store, &key, &name).await)? {
@@ -80,7 +87,7 @@ impl Repository {
                 Err(_) => {}
             }
         }
-        let known: Vec<_> = keys::list(&*store).await?.iter().map(ToString::to_string).collect();
+        let known: Vec<_> = list_keys(&*store).await?.iter().map(ToString::to_string).collect();
         Err(match damaged {
             Some(damage) => damage.into(),
             None if !known.is_empty() => Error::WrongKey { given, known: known.join(" or ") },
@@ -103,7 +110,7 @@ impl Repository {
         let mut found = Vec::new();
         match self.store.get(Self::LABEL, 0..SMALL_OBJECT_BYTES_MAX).await? {
             Err(problem) => found.push(problem.of(Self::LABEL)),
-            Ok(text) if text != label::encode(self.id()) => {
+            Ok(text) if text != encode_label(self.id()) => {
                 found.push(Problem::Header.of(Self::LABEL))
             }
             Ok(_) => {}
@@ -112,7 +119,7 @@ impl Repository {
             found.extend(split_damage(Master::get(&*self.store, &self.key, &name).await)?.err());
         }
         for other in self.keys().await?.into_iter().filter(|key| *key != self.key_in_use()) {
-            found.extend(keys::compare(&*self.store, other).await?);
+            found.extend(compare_copies(&*self.store, other).await?);
         }
         Ok(found)
     }
@@ -120,7 +127,7 @@ impl Repository {
     /// Writes its label and the copies for the key in use, which also mends them.
     pub async fn put_basics(&self) -> Result<(), Error> {
         self.add_key(&self.key).await?;
-        Ok(self.store.put(Self::LABEL, vec![label::encode(self.id()).into()]).await?)
+        Ok(self.store.put(Self::LABEL, vec![encode_label(self.id()).into()]).await?)
     }
 
     pub fn key_in_use(&self) -> Fingerprint {
@@ -128,11 +135,18 @@ impl Repository {
     }
 
     pub async fn keys(&self) -> Result<BTreeSet<Fingerprint>, Error> {
-        keys::list(&*self.store).await
+        list_keys(&*self.store).await
     }
 
+    /// Stores both copies for this key.
     pub async fn add_key(&self, key: &Secret) -> Result<(), Error> {
-        self.master.put(&*self.store, &*self.system, key).await
+        let fingerprint = Fingerprint::of(key);
+        let plain = Zeroizing::new([&self.id().as_bytes()[..], &*self.secret().0].concat());
+        let parts = seal_all(key, &fingerprint.sealed_as(), &*self.system, [&*plain]);
+        for name in fingerprint.copies() {
+            self.store.put(&name, parts.clone()).await?;
+        }
+        Ok(())
     }
 
     /// Keeps a key from opening it. The master key stays the same.
@@ -162,5 +176,110 @@ impl Repository {
     pub fn series_of_images(&self, name: &str) -> SeriesId {
         let bytes = self.secret().derive(&[], &format!("series {name}"));
         SeriesId(Uuid::from_bytes(*bytes.first_chunk().expect("32 bytes")))
+    }
+}
+
+const KEYS_FOLDER: &str = "keys";
+
+impl Fingerprint {
+    pub fn of(key: &Secret) -> Self {
+        Self(u64::from_be_bytes(*key.derive(&[], "fingerprint").first_chunk().expect("32 bytes")))
+    }
+
+    /// Both copies are sealed under this name.
+    fn sealed_as(self) -> String {
+        format!("{KEYS_FOLDER}/{self}")
+    }
+
+    pub(crate) fn copies(self) -> [String; 2] {
+        [1, 2].map(|copy| format!("{}.{copy}", self.sealed_as()))
+    }
+}
+
+/// What a key file unlocks.
+#[derive(Clone)]
+struct Master {
+    repository: Uuid,
+    secret: Secret,
+}
+
+impl Master {
+    /// Reads one copy.
+    async fn get(store: &dyn Store, key: &Secret, name: &str) -> Result<Self, Error> {
+        let object = store.get(name, 0..SMALL_OBJECT_BYTES_MAX).await?;
+        let opened = object.and_then(|object| Self::open(key, &object));
+        Ok(opened.map_err(|problem| problem.of(name))?)
+    }
+
+    fn open(key: &Secret, object: &[u8]) -> Result<Self, Problem> {
+        let mut frames = open_all(key, &Fingerprint::of(key).sealed_as(), object)?;
+        let plain = Zeroizing::new(frames.next().ok_or(Problem::Truncated)??);
+        if frames.next().is_some() {
+            return Err(Problem::TooLong);
+        }
+        let invalid = Problem::Invalid("it holds no master key");
+        let (repository, secret) = plain.split_first_chunk().ok_or(invalid)?;
+        let secret = Secret(Zeroizing::new(secret.try_into().map_err(|_| invalid)?));
+        Ok(Self { repository: Uuid::from_bytes(*repository), secret })
+    }
+}
+
+/// The keys that have at least one copy.
+async fn list_keys(store: &dyn Store) -> Result<BTreeSet<Fingerprint>, Error> {
+    let (mut listing, mut keys) = (store.list(KEYS_FOLDER), BTreeSet::new());
+    while let Some(object) = listing.try_next().await? {
+        let key = object.name.strip_suffix(".1").or(object.name.strip_suffix(".2"));
+        keys.extend(key.and_then(Fingerprint::parse));
+    }
+    Ok(keys)
+}
+
+/// What can be found wrong with a key's copies without that key.
+async fn compare_copies(store: &dyn Store, key: Fingerprint) -> Result<Option<Damage>, Error> {
+    let [first, second] = key.copies();
+    let get = |name: &str| store.get(name, 0..SMALL_OBJECT_BYTES_MAX);
+    Ok(match (get(&first).await?, get(&second).await?) {
+        (Err(problem), _) => Some(problem.of(&first)),
+        (_, Err(problem)) => Some(problem.of(&second)),
+        (one, other) => (one != other).then(|| Problem::Differs.of(&first)),
+    })
+}
+
+const LABEL_BEGINNING: &str = "Ballast backup repository\nformat ";
+
+fn encode_label(id: Uuid) -> String {
+    with_sum(&format!("{LABEL_BEGINNING}{FORMAT}\nid {id}\n"))
+}
+
+/// The repository's id; `None` if the label is damaged.
+fn decode_label(label: &[u8]) -> Result<Option<Uuid>, Error> {
+    let parts = || {
+        let text = str::from_utf8(label).ok()?;
+        let body = &text[..text.rfind("sum ")?];
+        let (format, rest) = body.strip_prefix(LABEL_BEGINNING)?.split_once('\n')?;
+        (with_sum(body) == text).then_some((format.parse().ok()?, rest))
+    };
+    match parts() {
+        Some((format, _)) if format > FORMAT => Err(Error::NewerFormat(format)),
+        whole => Ok(whole.and_then(|(_, rest)| rest.strip_prefix("id ")?.trim_end().parse().ok())),
+    }
+}
+
+fn with_sum(body: &str) -> String {
+    let sum = *digest(&SHA256, body.as_bytes()).as_ref().first_chunk().expect("32 bytes");
+    format!("{body}sum {:016x}\n", u64::from_be_bytes(sum))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_label_tells_of_a_newer_format() {
+        let ours = encode_label(Uuid::max());
+        assert_eq!(decode_label(ours.as_bytes()), Ok(Some(Uuid::max())));
+        assert_eq!(decode_label(ours.replace("format 1", "format 3").as_bytes()), Ok(None));
+        let newer = with_sum(&format!("{LABEL_BEGINNING}2\nanything\n"));
+        assert_eq!(decode_label(newer.as_bytes()), Err(Error::NewerFormat(2)));
     }
 }

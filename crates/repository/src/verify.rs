@@ -8,7 +8,7 @@ use crate::error::{Damage, Error, Problem, split_damage};
 use crate::limits::RANGE_BYTES_MAX;
 use crate::merge::{Found, Merge};
 use crate::names::{ObjectId, SeriesId};
-use crate::pack_reader::Opening;
+use crate::pack::Opening;
 use crate::repository::Repository;
 use crate::series::{Newest, catalogs};
 

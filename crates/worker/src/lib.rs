@@ -12,7 +12,6 @@ mod jobs;
 pub mod limits;
 mod listener;
 mod restore;
-mod retention;
 pub mod select;
 mod source;
 mod standby;

@@ -1,20 +1,22 @@
-//! The requests to S3 that the library lacks: versions of objects, and their locks.
+//! Versions of objects and their locks: the requests to S3 that the library lacks, what a bucket
+//! must be set to, and the view of it at an earlier time.
 
+use std::collections::VecDeque;
 use std::fmt::Write;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ballast_repository::Version;
+use ballast_repository::{Listed, LockTime, Version};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{Stream, StreamExt, TryStreamExt};
+use futures_util::{Stream, StreamExt, TryStreamExt, future};
 use jiff::Timestamp;
 use md5::{Digest, Md5};
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{HttpClient, HttpError, HttpRequest};
-use object_store::{Error, Result};
+use object_store::{Error, PutResult, Result};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use url::Url;
@@ -51,13 +53,13 @@ pub struct Stored {
     pub version_id: String,
     pub size: u64,
     last_modified: Timestamp,
-    pub e_tag: Option<String>,
+    e_tag: Option<String>,
 }
 
 impl Stored {
     /// When it was put, in ms since 1970. SeaweedFS counts the renewal of a lock as a modification,
     /// but begins its ids with the nanoseconds that were left until the end of an `i64`.
-    pub fn put_ms(&self) -> i64 {
+    fn put_ms(&self) -> i64 {
         let (id, modified_ms) = (&self.version_id, self.last_modified.as_millisecond());
         let is_such = id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
         let left = is_such.then(|| i64::from_str_radix(&id[..16], 16).ok()).flatten();
@@ -190,7 +192,7 @@ impl Bucket {
         firsts.try_flatten().boxed()
     }
 
-    pub async fn first_version(self: &Arc<Self>, name: &str) -> Result<Option<Stored>> {
+    async fn first_version(self: &Arc<Self>, name: &str) -> Result<Option<Stored>> {
         Ok(self.first_versions(name).try_next().await?.filter(|version| version.key == name))
     }
 
@@ -307,6 +309,85 @@ fn escaped(text: &str) -> String {
         }
         escaped
     })
+}
+
+/// Names whose versions a view remembers: twice the packs that a reader has open.
+const REMEMBERED_MAX: usize = 256;
+
+/// What the user must change, if the bucket does not lock new objects for long enough.
+pub fn complaint(found: Locking, time: LockTime) -> Option<String> {
+    let needed = time.retention_days();
+    let (has, first) = match found {
+        Locking::Compliance { days } if days >= needed => return None,
+        Locking::Compliance { days } => (format!("a default retention of only {days} days"), ""),
+        Locking::Governance => ("a retention in governance mode, which can be lifted".into(), ""),
+        Locking::NoDefault => ("no default retention".into(), ""),
+        Locking::Off => ("no object lock".into(), "turn on its versioning and object lock, and "),
+    };
+    Some(format!(
+        "the bucket has {has}. For lock = \"{}d\", {first}set its default retention to {needed} \
+         days in compliance mode: see \"Lock the backups\" in docs/guide/backups.md",
+        time.days
+    ))
+}
+
+/// A writer's next names can be foreseen, and a view would read what a stranger has put there
+/// first. A put that was repeated has left the same bytes twice.
+pub async fn check_is_first(bucket: &Arc<Bucket>, name: &str, put: PutResult) -> Result<()> {
+    let is_same = |one: Option<&str>, other: Option<&str>| {
+        one.zip(other).is_some_and(|(one, other)| one.trim_matches('"') == other.trim_matches('"'))
+    };
+    let is_ours = |first: Stored| {
+        is_same(Some(&first.version_id), put.version.as_deref())
+            || is_same(first.e_tag.as_deref(), put.e_tag.as_deref())
+    };
+    let problem = match bucket.first_version(name).await?.map(is_ours) {
+        Some(true) => return Ok(()),
+        Some(false) => "somebody else has put that name first: change the credentials",
+        None => "the store lists no version of it, so it can't lock backups",
+    };
+    Err(Error::Generic { store: "S3", source: problem.into() })
+}
+
+/// The first version of each name that was put before some time. Deletes don't count: a backup may
+/// have been built on a pack that a stranger had just deleted.
+pub struct View {
+    pub bucket: Arc<Bucket>,
+    before_ms: i64,
+    /// A pack is read in many requests. A list of all packs would not be bounded.
+    remembered: Mutex<VecDeque<Stored>>,
+}
+
+impl View {
+    pub fn new(bucket: Arc<Bucket>, before_ms: i64) -> Self {
+        Self { bucket, before_ms, remembered: Mutex::default() }
+    }
+
+    fn has(&self, version: &Stored) -> bool {
+        version.put_ms() < self.before_ms
+    }
+
+    pub async fn version_of(&self, name: &str) -> Result<Option<Stored>> {
+        let remembered = || self.remembered.lock().expect("nobody panics with it");
+        if let Some(known) = remembered().iter().find(|version| version.key == name) {
+            return Ok(Some(known.clone()));
+        }
+        let found = self.bucket.first_version(name).await?.filter(|version| self.has(version));
+        let mut remembered = remembered();
+        remembered.truncate(REMEMBERED_MAX - 1);
+        found.iter().for_each(|version| remembered.push_front(version.clone()));
+        Ok(found)
+    }
+
+    pub fn list(self: Arc<Self>, folder: &str) -> BoxStream<'static, Result<Listed>> {
+        let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
+        let versions = self.bucket.first_versions(&prefix);
+        let listed = move |version: Stored| {
+            let name = version.key.strip_prefix(&prefix).filter(|_| self.has(&version));
+            future::ok(name.map(|name| Listed { name: name.to_owned(), bytes: version.size }))
+        };
+        versions.try_filter_map(listed).boxed()
+    }
 }
 
 #[cfg(test)]

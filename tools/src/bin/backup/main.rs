@@ -4,20 +4,16 @@
 mod bucket;
 mod check;
 mod cli;
-mod credentials;
 mod delete;
 mod export;
 mod folder;
-mod image_source;
 mod import;
 mod keys;
 mod list;
-mod lock;
 mod output;
 mod place;
 mod run;
 mod session;
-mod store_errors;
 mod stores;
 
 use std::process::ExitCode;

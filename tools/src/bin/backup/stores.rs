@@ -1,19 +1,20 @@
 //! A directory or a prefix of a bucket as a repository's store. Each request is a task of its own,
 //! so it goes on while the caller computes.
 
+use std::error::Error;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use ballast_repository::{
-    Error, Listed, LockTime, Locks, Part, Pending, Problem, Store, StoreError, Version,
+    Listed, LockTime, Locks, Part, Pending, Problem, Store, StoreError, Version,
 };
 use bytes::Bytes;
 use futures_util::stream::{self, LocalBoxStream};
 use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, future};
 use object_store::aws::{AmazonS3Builder, AwsCredential, Checksum};
-use object_store::client::{HttpConnector, ReqwestConnector};
+use object_store::client::{HttpConnector, HttpError, ReqwestConnector};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Key;
 use object_store::prefix::PrefixStore;
@@ -22,13 +23,10 @@ use object_store::{
 };
 use url::Url;
 
-use crate::bucket::Bucket;
-use crate::credentials;
+use crate::bucket::{Bucket, View, check_is_first, complaint};
 use crate::folder::Folder;
-use crate::lock::{self, View};
 use crate::output::{Failure, warn};
-use crate::place::{Location, Place, read_text};
-use crate::store_errors::{is_unanswered, words};
+use crate::place::{Location, Place, find_credentials, read_text};
 
 /// For a whole request. A pack of 64 MiB then needs 75 kB/s.
 const REQUEST_TIME_MAX: Duration = Duration::from_mins(15);
@@ -58,7 +56,7 @@ impl Objects {
         let (mut lock, mut view) = (None, None);
         let (for_puts, for_the_rest, folder) = match place.location()? {
             Location::Folder(folder) if folder.try_exists().is_ok_and(|exists| !exists) => {
-                return Err(Error::NoRepository.into());
+                return Err(ballast_repository::Error::NoRepository.into());
             }
             Location::Folder(folder) => {
                 folder.read_dir().map_err(Failure::at(&folder))?;
@@ -70,7 +68,7 @@ impl Objects {
             Location::S3 { bucket, prefix } => {
                 let refuse = |error: object_store::Error| format!("{}: {error}", place.url);
                 let prefix = Key::parse(prefix).map_err(|error| refuse(error.into()))?;
-                let credentials = credentials::find(place.credentials_file.as_deref())?;
+                let credentials = find_credentials(place.credentials_file.as_deref())?;
                 let (builder, options) = s3(place, &bucket, &credentials)?;
                 let patient = options.clone();
                 let options = options.with_read_timeout(SILENCE_MAX);
@@ -95,8 +93,9 @@ impl Objects {
     pub async fn check_lock(&self) -> Result<(), Failure> {
         let Some((bucket, time)) = &self.lock else { return Ok(()) };
         let failed = self.failed("read the object lock of", &bucket.url);
-        let found = bucket.locking().await.map_err(|error| Error::Store(failed(error)))?;
-        lock::complaint(found, *time).map_or(Ok(()), |text| Err(text.into()))
+        let found =
+            bucket.locking().await.map_err(failed).map_err(ballast_repository::Error::Store)?;
+        complaint(found, *time).map_or(Ok(()), |text| Err(text.into()))
     }
 
     fn change(
@@ -118,7 +117,7 @@ impl Objects {
         self.spawn(action, name, request)
     }
 
-    fn spawn<T: Send + 'static, E: std::error::Error + Send + 'static>(
+    fn spawn<T: Send + 'static, E: Error + Send + 'static>(
         &self,
         action: &'static str,
         name: &str,
@@ -130,7 +129,7 @@ impl Objects {
             .boxed_local()
     }
 
-    fn failed<E: std::error::Error + 'static>(
+    fn failed<E: Error + 'static>(
         &self,
         action: &'static str,
         name: &str,
@@ -235,7 +234,7 @@ impl Store for Objects {
         self.change("put", name, async move {
             let put = store.put(&key, parts.into_iter().collect()).await?;
             match lock {
-                Some((bucket, _)) => lock::check_is_first(&bucket, key.as_ref(), put).await,
+                Some((bucket, _)) => check_is_first(&bucket, key.as_ref(), put).await,
                 None => Ok(()),
             }
         })
@@ -340,4 +339,47 @@ impl Locks for Objects {
         let (bucket, name) = (self.lock.as_ref().expect(LOCKED).0.clone(), version.name.clone());
         self.spawn("renew the lock of", &name, async move { bucket.keep(&version, until_ms).await })
     }
+}
+
+/// Characters of a server's answer that are shown. A proxy may send a whole page.
+const ANSWER_CHARS_MAX: usize = 300;
+
+/// Words in an error, and what to do about them.
+const REMEDIES: [(&str, &str); 12] = [
+    ("UnknownIssuer", "give the CA of its certificate as ca_file"),
+    ("CaUsedAsEndEntity", "its certificate is a CA's own, and it needs one that this CA signs"),
+    ("InvalidContentType", "it may want http:// in the endpoint"),
+    ("reset by peer", "it may want https:// in the endpoint"),
+    ("SignatureDoesNotMatch", "check the secret in the credentials, and the region"),
+    ("InvalidAccessKeyId", "check the credentials"),
+    ("AccessDenied", "check the rights of the credentials, which docs/reference/backup.md lists"),
+    ("NoSuchBucket", "check the URL, or make the bucket"),
+    ("NoSuchKey", "the endpoint must not name the bucket"),
+    ("404 Not Found", "check that the endpoint is an S3 server"),
+    ("No space left", "free some space, as docs/guide/backups.md says"),
+    ("No such file", "another command on these backups may have begun, or the folder is gone"),
+];
+
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |error| (*error).source())
+}
+
+/// Whether no answer came, even after the library's retries.
+fn is_unanswered(error: &object_store::Error) -> bool {
+    causes(error).any(|cause| cause.is::<HttpError>())
+}
+
+/// What the server said, or else the first cause, and the remedy. The library's text buries both.
+fn words(error: &(dyn Error + 'static), server: Option<&str>) -> String {
+    let text = error.to_string();
+    let element = |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
+    let said = match element("Code") {
+        Some(code) => format!("{code}: {}", element("Message").unwrap_or_default()),
+        None => causes(error).last().map_or_default(ToString::to_string),
+    };
+    let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
+    let said: String = said.trim_end_matches(['.', ':']).chars().take(ANSWER_CHARS_MAX).collect();
+    let remedy = REMEDIES.iter().find(|(words, _)| said.contains(words));
+    let server = server.map_or_default(|server| format!("{server}: "));
+    format!("{server}{said}{}", remedy.map_or_default(|(_, remedy)| format!("; {remedy}")))
 }

@@ -3,7 +3,6 @@
 
 mod copies;
 mod export;
-mod report;
 
 use std::io::{self, Write};
 use std::path::PathBuf;

@@ -1,17 +1,24 @@
-//! `ballastctl lease`, `volume attach` and `volume detach`.
+//! `ballastctl lease`, `volume attach` and `volume detach`, and the command lines that make a
+//! leased volume a device of its host, ready to be pasted.
+//!
+//! Everything in those is an id, a number, Base64 or a checked name or address: none needs quoting.
 
 use std::time::Instant;
 
 use ballast_api::json::non_empty;
 use ballast_api::{Client, v1};
+use ballast_attach::address::Address;
 use ballast_attach::names::export_name;
+use ballast_attach::servers;
+use ballast_nvme_tcp::names::{OPTIONS, Subsystem, host_id, host_nqn};
 use ballast_tools::table::fields;
 use ballast_tools::time::show_time;
 use clap::{Args, Subcommand, ValueEnum};
+use serde::Serialize;
 use tonic::{Code, Status};
 
-use super::{cluster, connect};
-use crate::context::{Context, get_volume};
+use super::cluster;
+use crate::context::{Context, Found, get_volume};
 use crate::failure::{Failure, required};
 use crate::output::{access, object, or_dash, present, some_names, table};
 use crate::prompt::Prompt;
@@ -173,8 +180,8 @@ async fn show_granted(
         .iter()
         .flat_map(|volume| &volume.leases)
         .find(|held| held.epoch == lease.epoch);
-    let server = connect::nbd_server(&nodes, own.filter(|lease| lease.reader_node != 0));
-    let nvme = connect::nvme(client, &nodes, &lease).await;
+    let server = nbd_server(&nodes, own.filter(|lease| lease.reader_node != 0));
+    let nvme = nvme(client, &nodes, &lease).await;
     let uri = server.as_ref().map(|server| format!("nbd://{server}/{export}"));
     if let Some(server) = server.as_ref()
         && nvme.as_ref().is_none_or(|nvme| nvme.secrets.is_none())
@@ -186,7 +193,7 @@ async fn show_granted(
             lease.volume
         );
     }
-    let nbd_command = server.map(|server| connect::nbd(&server, &export));
+    let nbd_command = server.map(|server| nbd_line(&server, &export));
     Ok(cx.show(&object!(lease, export, uri, nbd_command, nvme), || {
         fields(&present([
             ("Volume", Some(lease.volume.clone())),
@@ -197,7 +204,7 @@ async fn show_granted(
             ("By force", non_empty(&lease.reason).cloned()),
             ("By NBD", nbd_command.clone()),
             ("By NVMe", nvme.as_ref().map(|nvme| nvme.command.clone())),
-            ("By NVMe", connect::why_no_nvme(&nodes)),
+            ("By NVMe", why_no_nvme(&nodes)),
             // These come last, because scripts take the last word of the output.
             ("NBD export", Some(export.clone())),
             ("NBD URI", uri.clone()),
@@ -273,5 +280,136 @@ pub fn table(leases: &[v1::Lease]) -> String {
         "EPOCH" => lease.epoch,
         "ACQUIRED" => show_time(lease.acquired_at_ms),
         "BY FORCE" => or_dash(non_empty(&lease.reason)),
+    }
+}
+
+/// Says `Y` if the kernel joins the paths of a subsystem into one disk.
+const MULTIPATH: &str = "/sys/module/nvme_core/parameters/multipath";
+
+/// How a lease's host connects by NVMe/TCP.
+#[derive(Serialize)]
+struct Nvme {
+    subsystem: String,
+    host_nqn: String,
+    host_id: String,
+    /// One for each path, the best first.
+    addresses: Vec<String>,
+    /// Only where nodes let hosts in by them.
+    #[serde(flatten)]
+    secrets: Option<Secrets>,
+    /// A line for a POSIX shell.
+    command: String,
+}
+
+/// What a lease's host and the nodes prove themselves with (DH-HMAC-CHAP). API responses
+/// never serialize secrets, so printing them takes this copy.
+#[derive(Serialize)]
+struct Secrets {
+    host_secret: String,
+    controller_secret: String,
+}
+
+async fn secrets(client: &Client, lease: &v1::Lease) -> Option<Secrets> {
+    let (volume, epoch) = (lease.volume_id.clone(), lease.epoch);
+    match client.reveal_lease_secrets(v1::RevealLeaseSecretsRequest { volume, epoch }).await {
+        Ok(v1::RevealLeaseSecretsResponse { host_secret, controller_secret }) => {
+            (!host_secret.is_empty()).then_some(Secrets { host_secret, controller_secret })
+        }
+        Err(status) => {
+            eprintln!("warning: the line for NVMe has no secrets: {}", status.message());
+            None
+        }
+    }
+}
+
+/// Says why a cluster that has begun to serve NVMe does not offer it yet.
+fn why_no_nvme(nodes: &[v1::Node]) -> Option<String> {
+    nodes.iter().find(|node| !node.nvme_address.is_empty())?;
+    let name = &nodes.iter().find(|node| servers::lacks_nvme(node))?.name;
+    Some(format!("not offered, because {name} has no `listen.nvme`"))
+}
+
+/// `None` if the cluster does not serve NVMe. Failure is no error: the lease is granted already.
+async fn nvme(client: &Client, nodes: &[v1::Node], lease: &v1::Lease) -> Option<Nvme> {
+    nodes.iter().find(|node| !node.nvme_address.is_empty())?;
+    let Found { volume, answer } = Found::read(client, &lease.volume_id, false).await.ok()?;
+    let first = servers::first_node(&volume, lease.epoch);
+    let paths = servers::nvme_paths(&lease.host, first, &answer.replicas, nodes)?;
+    let has_replica =
+        |node: &&v1::Node| answer.replicas.iter().any(|replica| replica.node == node.id);
+    for node in nodes.iter().filter(has_replica).filter(|node| node.nvme_address.is_empty()) {
+        let name = &node.name;
+        eprintln!(
+            "warning: no NVMe path to {name}, which does not answer: attach again when it is back"
+        );
+    }
+    let subsystem = Subsystem::of_lease(&lease.volume_id, lease.epoch)?.to_string();
+    let (host_nqn, host_id) = (host_nqn(&lease.host), host_id(&lease.host).to_string());
+    let (mut names, secrets) =
+        (format!("-n {subsystem} -q {host_nqn} -I {host_id}"), secrets(client, lease).await);
+    if let Some(Secrets { host_secret, controller_secret }) = &secrets {
+        names +=
+            &format!(" --dhchap-secret={host_secret} --dhchap-ctrl-secret={controller_secret}");
+    }
+    let command = nvme_line(&paths, &names);
+    let addresses = paths.iter().map(Address::to_string).collect();
+    Some(Nvme { subsystem, host_nqn, host_id, addresses, secrets, command })
+}
+
+/// Connects nothing without native multipath: each path would become a disk of its own, and none of
+/// them would fail over.
+fn nvme_line(paths: &[Address], names: &str) -> String {
+    let option = |(name, value): &(&str, i32)| format!(" --{}={value}", name.replace('_', "-"));
+    format!(
+        "modprobe nvme-tcp; if grep -qsx Y {MULTIPATH}; then \
+         for at in {}; do nvme connect -t tcp -a ${{at%:*}} -s ${{at##*:}} \
+         {names}{} --disable-sqflow; done; \
+         else echo 'not connected: needs nvme-tcp with nvme_core.multipath=Y' >&2; false; fi",
+        paths.iter().map(without_brackets).collect::<Vec<_>>().join(" "),
+        OPTIONS.iter().map(option).collect::<String>(),
+    )
+}
+
+/// The NBD address of a node that is up and reports one. A `reader` among many gets its own node,
+/// or else the one that the cluster names.
+pub fn nbd_server(nodes: &[v1::Node], reader: Option<&v1::Lease>) -> Option<Address> {
+    let doubt =
+        |node: &&v1::Node| (node.nbd_addresses.is_empty(), node.liveness() != v1::NodeLiveness::Up);
+    let distance = |node: &v1::Node| {
+        reader.map(|lease| (node.name != lease.host, node.id != lease.reader_node))
+    };
+    servers::of_node(nodes.iter().min_by_key(|node| (doubt(node), distance(node)))?, nodes)
+}
+
+/// The line for `nbd-client`, which has one path and does not fail over.
+fn nbd_line(server: &Address, export: &str) -> String {
+    let server = without_brackets(server);
+    let (host, port) = server.rsplit_once(':').expect("an address has a port");
+    format!("nbd-client {host} {port} -N {export} -b 4096")
+}
+
+fn without_brackets(address: &Address) -> String {
+    address.as_str().replace(['[', ']'], "")
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_attach::address::parse_addresses;
+
+    use super::*;
+
+    #[test]
+    fn the_line_for_nvme_connects_only_with_native_multipath() {
+        let paths = parse_addresses("127.0.0.1:4420,[::1]:4421").unwrap();
+        let line = nvme_line(&paths, "-n subsystem").replace(MULTIPATH, "-");
+        let run = |multipath: &str| {
+            let tools = "modprobe() { echo $1; }; nvme() { echo $5 $7; }";
+            let script = format!("{tools}; echo {multipath} | {{ {line}; }} 2>&1");
+            let ended = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+            (ended.status.success(), String::from_utf8(ended.stdout).unwrap())
+        };
+        assert_eq!(run("Y"), (true, "nvme-tcp\n127.0.0.1 4420\n::1 4421\n".to_owned()));
+        let refusal = "nvme-tcp\nnot connected: needs nvme-tcp with nvme_core.multipath=Y\n";
+        assert_eq!(run("N"), (false, refusal.to_owned()));
     }
 }

@@ -2,7 +2,6 @@
 
 pub mod backup;
 mod cluster;
-mod connect;
 mod events;
 pub mod explain;
 pub mod job;
@@ -13,7 +12,6 @@ mod plan;
 mod pool;
 mod schedule;
 mod snapshot;
-mod snapshot_group;
 pub mod status;
 mod support_bundle;
 mod top;

@@ -1,4 +1,4 @@
-//! `ballastctl snapshot`.
+//! `ballastctl snapshot`: snapshots of one volume, and groups of them.
 
 use ballast_api::json::non_empty;
 use ballast_api::{rpc, v1};
@@ -7,8 +7,7 @@ use ballast_tools::table::fields;
 use ballast_tools::time::show_time;
 use clap::{Args, Subcommand};
 
-use super::snapshot_group::{self, GroupCommand};
-use super::{connect, lease, verify};
+use super::{lease, verify};
 use crate::context::Context;
 use crate::failure::{Failure, required};
 use crate::lookup::{Kind, Named};
@@ -168,7 +167,7 @@ impl SnapshotCommand {
         match self {
             Self::Create { name, volume, if_absent, .. } => match volume.as_slice() {
                 [volume] => create(cx, name, volume, *if_absent).await,
-                volumes => snapshot_group::create(cx, name, volumes, *if_absent).await,
+                volumes => create_group(cx, name, volumes, *if_absent).await,
             },
             Self::List { volume, all: with_deleted } => {
                 let request = v1::ListSnapshotsRequest {
@@ -241,7 +240,7 @@ async fn attach(cx: &Context, snapshot: String, host: String) -> Result<String, 
     let export = format!("{volume}@ro,lease={},snapshot={}", lease.epoch, snapshot.name);
     // The lease is granted, and must be shown even without an address.
     let nodes = cx.client.list_nodes(v1::ListNodesRequest {}).await.unwrap_or_default().nodes;
-    let uri = connect::nbd_server(&nodes, None).map(|server| format!("nbd://{server}/{export}"));
+    let uri = lease::nbd_server(&nodes, None).map(|server| format!("nbd://{server}/{export}"));
     Ok(cx.show(&object!(snapshot, lease, export, uri), || {
         let mut shown = vec![
             ("Snapshot", snapshot.name.clone()),
@@ -304,7 +303,7 @@ fn append(extents: &mut Vec<v1::ChangedExtent>, next: v1::ChangedExtent) {
     }
 }
 
-pub fn volume_name(snapshot: &v1::Snapshot) -> String {
+fn volume_name(snapshot: &v1::Snapshot) -> String {
     format!("{}{}", snapshot.volume, if snapshot.volume_deleted { " (deleted)" } else { "" })
 }
 
@@ -351,7 +350,7 @@ fn table(snapshots: &[v1::Snapshot]) -> String {
     }
 }
 
-pub fn deleted_text(deleted: bool, clones: &[String]) -> String {
+fn deleted_text(deleted: bool, clones: &[String]) -> String {
     match (deleted, clones) {
         (false, _) => "not there: nothing to delete\n".to_owned(),
         (true, []) => "deleted\n".to_owned(),
@@ -359,5 +358,111 @@ pub fn deleted_text(deleted: bool, clones: &[String]) -> String {
             "deleted; its space stays in use until its clones are deleted or flattened: {}\n",
             some_names(clones)
         ),
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub enum GroupCommand {
+    /// List all groups
+    #[command(visible_alias = "ls")]
+    List,
+    /// Show a group and its snapshots
+    #[command(visible_alias = "get")]
+    Show {
+        /// Name or id
+        group: String,
+    },
+    /// Delete all snapshots of a group, for good; their clones stay, and one that is gone is no
+    /// failure
+    Delete {
+        /// Name or id
+        group: String,
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
+        /// Also while hosts read them: their leases end
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+impl GroupCommand {
+    async fn run(&self, cx: &Context) -> Result<String, Failure> {
+        match self {
+            Self::List => {
+                let request = v1::ListSnapshotGroupsRequest::default();
+                let groups = cx.client.all_pages::<rpc::ListSnapshotGroups>(request).await?.groups;
+                Ok(cx.show(&object!(groups), || group_table(&groups)))
+            }
+            Self::Show { group } => {
+                let request = v1::GetSnapshotGroupRequest { group: group.clone(), fresh: false };
+                let answer = cx.client.get_snapshot_group(request).await?;
+                let group = required(answer.group.as_ref(), "group")?;
+                Ok(cx.show(&answer, || group_detail(group)))
+            }
+            Self::Delete { group, force, .. } => {
+                let request =
+                    v1::DeleteSnapshotGroupRequest { group: group.clone(), force: *force };
+                let answer = cx.client.delete_snapshot_group(request).await?;
+                Ok(cx.show(&answer, || deleted_text(answer.deleted, &answer.clones)))
+            }
+        }
+    }
+}
+
+/// Takes snapshots of the volumes at one moment.
+async fn create_group(
+    cx: &Context,
+    name: &str,
+    volumes: &[String],
+    if_absent: bool,
+) -> Result<String, Failure> {
+    let once = Once::begin(&cx.client, Kind::Group, name, if_absent).await?;
+    let (name, volumes, request_id) = (name.to_owned(), volumes.to_vec(), once.request_id.clone());
+    let request = v1::CreateSnapshotGroupRequest { name, volumes, request_id };
+    let answer =
+        cx.client.create_snapshot_group(request).await.map_err(|status| once.explain(status))?;
+    let group = required(answer.group, "group")?;
+    let existed = once.judge(&group.id, answer.existed)?;
+    Ok(cx.show(&object!(group, existed), || group_detail(&group) + existed_note(existed)))
+}
+
+/// How many members can be restored.
+fn member_count(group: &v1::SnapshotGroup) -> String {
+    let ready = group
+        .snapshots
+        .iter()
+        .filter(|snapshot| snapshot.phase() == v1::SnapshotPhase::Ready)
+        .count();
+    match group.snapshots.len() + group.deleted_snapshot_ids.len() {
+        taken if taken == ready => ready.to_string(),
+        taken => format!("{ready} of {taken}"),
+    }
+}
+
+fn group_detail(group: &v1::SnapshotGroup) -> String {
+    let head = fields(&[
+        ("Group", group.name.clone()),
+        ("Id", group.id.clone()),
+        ("Snapshots", member_count(group)),
+        ("Created", show_time(group.created_at_ms)),
+    ]);
+    let members = table! { for snapshot in &group.snapshots;
+        "SNAPSHOT" => snapshot.name,
+        "VOLUME" => volume_name(snapshot),
+        "SIZE" => show_size(snapshot.size_bytes),
+        "PHASE" => snapshot.phase_name(),
+        "ID" => snapshot.id,
+    };
+    format!("{head}\n{members}")
+}
+
+fn group_table(groups: &[v1::SnapshotGroup]) -> String {
+    table! { for group in groups;
+        "NAME" => group.name,
+        "SNAPSHOTS" => member_count(group),
+        "VOLUMES" => some_names(&Vec::from_iter(group.snapshots.iter().map(volume_name))),
+        "CREATED" => show_time(group.created_at_ms),
+        "ID" => group.id,
     }
 }

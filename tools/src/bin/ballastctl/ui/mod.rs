@@ -8,13 +8,10 @@ mod access;
 mod actions;
 mod kept;
 mod limits;
-mod pace;
-mod plans;
 mod query;
 mod routes;
 mod runs;
 mod samples;
-mod survey;
 mod views;
 mod watch;
 

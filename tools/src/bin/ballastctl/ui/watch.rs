@@ -4,6 +4,7 @@
 //! its pace, or when that answer has changed.
 
 use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -13,10 +14,10 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::limits::{CURRENT_MS_MAX, LIST_MS_PER_ITEM, PULSE};
-use super::pace::Pace;
+use super::limits::{CURRENT_MS_MAX, LIST_MS_PER_ITEM, OVERVIEW_ROWS_MAX, PAUSE_MS_MIN, PULSE};
 use super::samples::Samples;
-use super::survey::Survey;
+use crate::commands::status::{ReasonLine, reason_lines};
+use crate::output::{natural_key, remember_names};
 
 /// How long a node may take to list the nodes before the next is asked: twice its wait for others.
 const PULSE_CALL_MAX: Duration = Duration::from_secs(2);
@@ -225,5 +226,145 @@ impl Watch {
             samples.add(now_ms(), counters, items * LIST_MS_PER_ITEM);
         }
         Ok(Seen { at_ms: now_ms(), survey, jobs, samples })
+    }
+}
+
+/// One survey of the cluster, in the words and the order of the other commands.
+pub struct Survey {
+    /// When it was asked for.
+    pub at_ms: u64,
+    pub status: v1::GetStatusResponse,
+    /// Its reasons and then its notes, as `ballastctl status` lists them.
+    pub lines: Vec<ReasonLine>,
+    pub nodes: Vec<v1::Node>,
+    pub needed_nodes: BTreeMap<u32, v1::Need>,
+    pub pools: Vec<v1::Pool>,
+    /// By name.
+    pub volumes: Vec<v1::Volume>,
+    sources: BTreeSet<String>,
+    pub rebuilding: Vec<v1::Replica>,
+    pub plan: Result<v1::GetPlanResponse, String>,
+    /// The newest few, newest first.
+    pub events: Vec<v1::Event>,
+    pub repositories: Vec<v1::Repository>,
+    pub schedules: Vec<v1::Schedule>,
+    pub caller: String,
+    pub allowed_calls: Vec<String>,
+}
+
+impl Survey {
+    async fn take(client: &Client) -> Result<Self, Status> {
+        let at_ms = now_ms();
+        let found = client.get_survey(v1::GetSurveyRequest {}).await?;
+        let events = client.list_events(v1::ListEventsRequest { after: 0 }).await?;
+        let repositories = client.list_repositories(v1::ListRepositoriesRequest {}).await;
+        let schedules = client.list_schedules(v1::ListSchedulesRequest {}).await;
+        remember_names(&found.nodes);
+        let status = found.status.unwrap_or_default();
+        let lines = [&status.reasons, &status.notes].map(|reasons| reason_lines(reasons, false));
+        let mut volumes = found.volumes;
+        volumes.sort_by_cached_key(|volume| natural_key(&volume.name));
+        Ok(Self {
+            at_ms,
+            lines: lines.into_iter().flatten().collect(),
+            status,
+            nodes: found.nodes,
+            needed_nodes: found.needed_nodes,
+            pools: found.pools,
+            sources: volumes
+                .iter()
+                .filter_map(|volume| Some(volume.origin.as_ref()?.volume_id.clone()))
+                .collect(),
+            volumes,
+            rebuilding: found.rebuilding,
+            plan: found.plan.ok_or(found.plan_problem),
+            events: events.events.into_iter().rev().take(OVERVIEW_ROWS_MAX).collect(),
+            repositories: repositories?.repositories,
+            schedules: schedules?.schedules,
+            caller: found.caller,
+            allowed_calls: found.allowed_calls,
+        })
+    }
+
+    /// Whether the volume with that id has clones.
+    pub fn is_source(&self, id: &str) -> bool {
+        self.sources.contains(id)
+    }
+
+    /// The volume with that id, or that name. One that is being deleted may share its name.
+    pub fn volume(&self, wanted: &str) -> Option<&v1::Volume> {
+        let found =
+            self.volumes.iter().filter(|volume| volume.id == wanted || volume.name == wanted);
+        found.min_by_key(|volume| volume.phase() == v1::VolumePhase::Deleting)
+    }
+}
+
+/// How many surveys a change of the cluster may bring forward, one after the other.
+const EARLY_SURVEYS_MAX: u64 = 4;
+
+/// When a list is asked for again. The pause grows with the list, so a large cluster spends no more
+/// on the page than a small one.
+#[derive(Default)]
+struct Pace {
+    pause_ms: u64,
+    /// When the pauses of all requests so far are over.
+    due_ms: u64,
+}
+
+impl Pace {
+    fn is_due(&self, now_ms: u64) -> bool {
+        // A longer wait comes from a clock that was set back.
+        now_ms >= self.due_ms || self.due_ms - now_ms > self.longest_wait_ms()
+    }
+
+    /// Whether a request may come before its time. Later ones then wait for longer.
+    fn allows_early(&self, now_ms: u64) -> bool {
+        self.due_ms.saturating_sub(now_ms) + self.pause_ms <= self.longest_wait_ms()
+    }
+
+    /// Notes a request, after which `pause_ms` would keep within the budget.
+    fn note(&mut self, now_ms: u64, pause_ms: u64) {
+        self.pause_ms = pause_ms.max(PAUSE_MS_MIN);
+        // Only what the pause is really needed for is owed.
+        let owed = self.due_ms.saturating_sub(now_ms).min(pause_ms * EARLY_SURVEYS_MAX);
+        self.due_ms = now_ms + (owed + pause_ms).clamp(PAUSE_MS_MIN, self.longest_wait_ms());
+    }
+
+    fn longest_wait_ms(&self) -> u64 {
+        self.pause_ms * (1 + EARLY_SURVEYS_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The seconds of an hour in which a request is made.
+    fn requests(pause_ms: u64, always_changes: bool) -> Vec<u64> {
+        let mut pace = Pace::default();
+        let asks = |second: &u64| {
+            let now_ms = second * 1000;
+            let asks = pace.is_due(now_ms) || always_changes && pace.allows_early(now_ms);
+            asks.then(|| pace.note(now_ms, pause_ms)).is_some()
+        };
+        (0..3600).filter(asks).collect()
+    }
+
+    #[test]
+    fn a_cluster_that_always_changes_is_asked_sooner_but_hardly_more_often() {
+        assert_eq!(requests(40_000, false).len(), 90);
+        let changing = requests(40_000, true);
+        assert_eq!((&changing[..6], changing.len()), (&[0, 1, 2, 3, 4, 40][..], 94));
+        assert_eq!(
+            [false, true].map(|always_changes| requests(4, always_changes).len()),
+            [1800, 3600]
+        );
+    }
+
+    #[test]
+    fn a_clock_that_is_set_back_stops_nothing() {
+        let mut pace = Pace::default();
+        pace.note(3_600_000, 4);
+        assert!(!pace.is_due(3_601_000) && pace.is_due(0));
     }
 }

@@ -13,9 +13,8 @@ use crate::commands::Cli;
 use crate::commands::volume::text::limits;
 use crate::failure::Failure;
 use crate::ui::Site;
-use crate::ui::actions::{About, Action, Asked, Field, Input};
+use crate::ui::actions::{self, About, Action, Asked, Field, Input, Plan};
 use crate::ui::limits::OVERVIEW_ROWS_MAX;
-use crate::ui::plans::{self, Plan};
 use crate::ui::query::{Query, link};
 use crate::ui::runs::{self, Outcome, Run, Terms};
 use crate::ui::watch::Seen;
@@ -88,7 +87,7 @@ impl<'a> Asked<'a> {
                 _ => form(seen, self, Some(&problem)),
             }
         })?;
-        Ok(Planned { cli, line, plan: plans::plan(&site.client, &seen.survey, self).await? })
+        Ok(Planned { cli, line, plan: actions::plan(&site.client, &seen.survey, self).await? })
     }
 
     fn hidden(&self, names: impl IntoIterator<Item = &'static str>) -> Markup {

@@ -6,7 +6,6 @@ pub(super) mod nodes;
 pub(super) mod overview;
 mod parts;
 mod plot;
-mod tree;
 pub(super) mod volume;
 pub(super) mod volumes;
 mod work;

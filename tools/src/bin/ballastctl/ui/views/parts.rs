@@ -12,8 +12,7 @@ use crate::output::percent;
 use crate::ui::actions::Action;
 use crate::ui::kept::Answer;
 use crate::ui::query::link;
-use crate::ui::survey::Survey;
-use crate::ui::watch::Seen;
+use crate::ui::watch::{Seen, Survey};
 
 /// A word of the cluster's with a sign, so that colour only repeats them.
 pub fn badge(word: &str) -> Markup {

@@ -8,17 +8,18 @@ use futures_util::future::{join_all, join3};
 use maud::{Markup, html};
 
 use super::parts::{
-    actions, ago, answered, badge, card, health_of, nothing, or_dash, prose, reasons, table, text,
-    volume_link,
+    actions, ago, answered, badge, card, health_of, more, nothing, or_dash, prose, reasons, table,
+    text, volume_link,
 };
-use super::{View, backups, plot, tree, work};
+use super::{View, backups, plot, work};
 use crate::commands::backup;
 use crate::commands::explain::{self, Place};
 use crate::commands::status::reason_lines;
 use crate::commands::volume::text::{activity, encryption, goal, limits, work_fields};
 use crate::output::{Field, joined, node_name, present};
 use crate::ui::Site;
-use crate::ui::limits::OVERVIEW_ROWS_MAX;
+use crate::ui::kept::Snapshots;
+use crate::ui::limits::{OVERVIEW_ROWS_MAX, ROWS_MAX};
 use crate::ui::watch::Seen;
 
 pub(in crate::ui) async fn view(site: &Site, seen: &Seen, wanted: &str) -> View {
@@ -43,7 +44,7 @@ pub(in crate::ui) async fn view(site: &Site, seen: &Seen, wanted: &str) -> View 
         }
         div #now { (answered(&found, |detail| now(seen, detail))) }
         (card("snapshots", "Snapshots and clones",
-            answered(&snapshots, |snapshots| tree::view(seen, listed, snapshots))))
+            answered(&snapshots, |snapshots| tree(seen, listed, snapshots))))
         (card("backups", "Backups", html! {
             (facts(listed.backups.iter().flat_map(backup::volume_fields)))
             @if listed.backups.is_none() { (nothing("It has never been backed up.")) }
@@ -184,4 +185,86 @@ fn replicas(places: &[Place<'_>]) -> Markup {
     };
     let rows = Vec::from_iter(places.iter().map(row));
     table(["Node", "Zone, rack", "Role", "State", "Why there"], &rows)
+}
+
+/// A volume's snapshots, the clones that depend on each, and theirs in turn.
+fn tree(seen: &Seen, volume: &v1::Volume, all: &Snapshots) -> Markup {
+    let tree = snapshots_below(seen, volume, all);
+    if tree.0.is_empty() { nothing("It has no snapshot and no clone.") } else { tree }
+}
+
+/// Newest first. Each clone is deeper than its source, so this ends.
+fn snapshots_below(seen: &Seen, volume: &v1::Volume, all: &Snapshots) -> Markup {
+    let is_shown = |snapshot: &&v1::Snapshot| {
+        snapshot.phase() != v1::SnapshotPhase::Deleting || !snapshot.clones.is_empty()
+    };
+    let own = Vec::from_iter(all.get(&volume.id).into_iter().flatten().rev().filter(is_shown));
+    html! {
+        @if !own.is_empty() {
+            ul.tree {
+                @for snapshot in &own {
+                    li {
+                        (snapshot_line(seen, snapshot))
+                        @if !snapshot.clones.is_empty() {
+                            ul.tree {
+                                @for name in snapshot.clones.iter().take(ROWS_MAX) {
+                                    li { (clone(seen, name, volume, all)) }
+                                }
+                            }
+                            (more(snapshot.clones.len(), ROWS_MAX, "snapshot list --all"))
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn snapshot_line(seen: &Seen, snapshot: &v1::Snapshot) -> Markup {
+    let keys = ["clone-snapshot", "roll-back"];
+    html! {
+        div.line {
+            @match (snapshot.phase(), &*snapshot.name) {
+                (_, "") => span { "Snapshot without a name, for a clone" },
+                (v1::SnapshotPhase::Deleting, name) => span { "Deleted snapshot " (text(name)) },
+                (_, name) => span { "Snapshot " strong { (text(name)) } },
+            }
+            span.faint {
+                (ago(seen, snapshot.created_at_ms))
+                @if let Some(bytes) = snapshot.held_bytes { ", holds " (show_size(bytes)) }
+            }
+            @match snapshot.phase() {
+                v1::SnapshotPhase::Ready =>
+                    (actions(&seen.survey, &keys, (&snapshot.id, &snapshot.name))),
+                v1::SnapshotPhase::Cutting => (badge("cutting")),
+                v1::SnapshotPhase::Lost => (badge("lost")),
+                v1::SnapshotPhase::Deleting | v1::SnapshotPhase::Unspecified => {}
+            }
+        }
+    }
+}
+
+fn clone(seen: &Seen, name: &str, source: &v1::Volume, all: &Snapshots) -> Markup {
+    // The lists are of two moments, between which a name may have passed to another volume.
+    let is_deeper = |volume: &&v1::Volume| depth(volume) > depth(source);
+    let Some(volume) = seen.survey.volume(name).filter(is_deeper) else {
+        return html! { div.line { span { "Clone " (text(name)) } } };
+    };
+    html! {
+        div.line {
+            span { "Clone " (volume_link(&volume.id, &volume.name)) }
+            span.faint {
+                (show_size(volume.used_bytes.unwrap_or(0))) " of its own"
+                @if let Some(bytes) = volume.shared_bytes { ", " (show_size(bytes)) " shared" }
+                @if volume.snapshots > 0 && !all.contains_key(&volume.id) {
+                    ", snapshots: " (volume.snapshots)
+                }
+            }
+        }
+        (snapshots_below(seen, volume, all))
+    }
+}
+
+fn depth(volume: &v1::Volume) -> u32 {
+    volume.origin.as_ref().map_or(0, |source| source.depth)
 }
