@@ -124,8 +124,9 @@ pub const PREWRITE_BUSY_BYTES_PER_SECOND: u64 = 24 << 20;
 /// Bytes that a scrub reads at a time: what a host's request may have to wait for.
 pub const SCRUB_READ_BYTES: usize = 256 << 10;
 
-/// Bytes of a segment that the cleaner reads at a time: the largest pooled buffer.
-pub const CLEANER_READ_BYTES: usize = 1 << 20;
+/// Bytes that the cleaner reads at a time, and on a pool that volumes share also writes at a time:
+/// the largest pooled buffer.
+pub const CLEANER_TRANSFER_BYTES: usize = 1 << 20;
 
 /// Bytes that may wait for the disk before the cleaner waits for its own earlier moves. It reads
 /// faster than a disk writes, and would otherwise keep a whole pass in memory.

@@ -10,7 +10,7 @@ use ballast_block::checksum::block_crcs;
 use ballast_block::{BLOCK_SIZE, Sequence};
 use ballast_env::clock::Clock;
 use ballast_raft_store::format::PoolGeometry;
-use ballast_raft_store::limits::{CLEANER_PENDING_BYTES_MAX, CLEANER_READ_BYTES};
+use ballast_raft_store::limits::{CLEANER_PENDING_BYTES_MAX, CLEANER_TRANSFER_BYTES};
 use ballast_raft_store::pool::Pool;
 use ballast_raft_store::replica::{DiffChange, DiffRecord, InstallState, Resync, ResyncBase};
 use ballast_raft_store::types::log_id;
@@ -146,7 +146,7 @@ fn the_cleaner_reads_a_segment_once_and_in_large_pieces() {
         let (reads, moved) = (env.disk.borrow().reads - before, pool.stats().cleaner_bytes_moved);
         assert!(moved > 8 << 20, "{moved}");
         // Headers and the ends of segments are read, too.
-        assert!(reads <= moved * 5 / 4 / CLEANER_READ_BYTES as u64, "{reads} reads for {moved}");
+        assert!(reads <= moved * 5 / 4 / CLEANER_TRANSFER_BYTES as u64, "{reads} reads for {moved}");
         check(&machine, &Vec::from_iter(0..200)).await;
     });
 }

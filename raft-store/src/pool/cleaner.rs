@@ -20,7 +20,7 @@ use prost::Message;
 
 use crate::entry::{self, Body, Command, WriteData};
 use crate::format::batch::{Batch, BatchRecord};
-use crate::limits::CLEANER_PENDING_BYTES_MAX;
+use crate::limits::{CLEANER_PENDING_BYTES_MAX, CLEANER_TRANSFER_BYTES};
 use crate::pool::shared::Shared;
 use crate::pool::walk::Walk;
 use crate::pool::{CheckpointError, PoolFailure};
@@ -157,15 +157,28 @@ impl Shared {
 
     /// Appends the runs to the cold stream together: separately, each would cost a header block.
     /// Returns `false` if there is no space.
+    ///
+    /// The cleaner waits for no scheduler slot. On a pool that volumes share, it keeps one transfer
+    /// in flight at a time instead, which bounds its delay of their requests (guarantee **fair**).
     async fn append_all(&self, read: &mut Vec<ReadRun>) -> Result<bool, CheckpointError> {
+        let moves_durable = || self.durable(StreamId::Cold, self.streams.position(StreamId::Cold));
         if self.streams.pending_bytes() > CLEANER_PENDING_BYTES_MAX {
-            let earlier = self.streams.position(StreamId::Cold);
-            self.streams.durable(StreamId::Cold, earlier).await.map_err(PoolFailure::from)?;
+            moves_durable().await?;
         }
+        let is_shared = self.turns.borrow().is_shared();
+        let mut in_flight = 0;
         for run in read.drain(..) {
+            if is_shared && in_flight + run.payload.len() > CLEANER_TRANSFER_BYTES {
+                moves_durable().await?;
+                in_flight = 0;
+            }
+            in_flight += run.payload.len();
             if !run.replica.clone().append_moved(run)? {
                 return Ok(false);
             }
+        }
+        if is_shared && in_flight > 0 {
+            moves_durable().await?;
         }
         if self.wants_merge() {
             self.merge_some().await;

@@ -342,6 +342,11 @@ impl Queue {
         self.unappended
     }
 
+    /// Whether more than one replica has had requests lately.
+    pub fn is_shared(&self) -> bool {
+        self.env.now() < self.shared_until
+    }
+
     /// Changes a flow, and the pool's sums and backlog with it.
     fn change<T>(&mut self, replica: ReplicaId, change: impl FnOnce(&mut Flow) -> T) -> T {
         let flow = self.flows.entry(replica).or_default();

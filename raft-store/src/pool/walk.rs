@@ -11,14 +11,14 @@ use bytes::Bytes;
 
 use crate::format::batch::Batch;
 use crate::format::{SegmentNumber, pool_tag};
-use crate::limits::CLEANER_READ_BYTES;
+use crate::limits::CLEANER_TRANSFER_BYTES;
 use crate::pool::shared::Shared;
 use crate::replica::ReadError;
 use crate::replica::core::ReplicaInner;
 use crate::replica::read::{BadBlocks, bad_blocks};
 use crate::segment::SegmentPin;
 
-const WINDOW_BLOCKS: u32 = (CLEANER_READ_BYTES / BLOCK_SIZE) as u32;
+const WINDOW_BLOCKS: u32 = (CLEANER_TRANSFER_BYTES / BLOCK_SIZE) as u32;
 
 /// One pass over a segment, which is not reused meanwhile.
 pub(super) struct Walk<'a> {

@@ -455,8 +455,9 @@ mod long {
     }
 
     #[test]
-    fn on_a_full_pool_a_light_write_also_waits_for_the_cleaner_to_read_a_segment() {
-        const SEGMENT_MS: u64 = 105;
+    fn on_a_full_pool_a_light_write_also_waits_for_two_transfers_of_the_cleaner() {
+        /// 1 MiB before the batch that is being written, and 1 MiB before the write's own batch.
+        const CLEANER_MS: u64 = 105;
         let script = async |scene: Scene| {
             let mut loads = on_full_pools(&scene, 128, LARGE).await;
             run(&scene, &mut loads, 8_000).await;
@@ -465,11 +466,11 @@ mod long {
             measure(&scene, &mut loads, 4_000).await;
             assert!(cleaned() > before, "the cleaner is at work");
             let waits = loads[0].longest_ms;
-            assert!(waits <= LIGHT_MS_MAX + SEGMENT_MS, "a light write waits {waits} ms");
+            assert!(waits <= LIGHT_MS_MAX + CLEANER_MS, "a light write waits {waits} ms");
             loads[1].check_gets(25, 4_000);
             end(scene, &mut loads).await;
         };
-        seeds(3).for_each(|seed| play(seed, with_pools_of(544), None, script));
+        seeds(8).for_each(|seed| play(seed, with_pools_of(544), None, script));
     }
 
     /// These pools are so small that they run out of free segments, and then all writes wait for a
