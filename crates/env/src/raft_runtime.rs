@@ -120,7 +120,7 @@ pub fn seed_thread(seed: u64) {
 pub struct ThreadRng(());
 
 /// SplitMix64: the next state, and the output for it.
-pub(crate) fn splitmix(state: u64) -> (u64, u64) {
+fn splitmix(state: u64) -> (u64, u64) {
     let next = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mixed = (next ^ (next >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -13,6 +13,7 @@ use std::task::Poll;
 use ballast_block::AlignedBuf;
 use ballast_env::disk::{Disk, File, OpenMode};
 use ballast_env::linux::{LinuxEnv, LinuxShard, SyncBy};
+use ballast_env::record::Recorder;
 use ballast_env::network::Address;
 use ballast_env::{AnyStream, Env, conformance};
 use nix::sys::socket::{getsockopt, sockopt};
@@ -45,6 +46,15 @@ fn conformance_over_tcp() {
     let folder = Folder::new("conformance-tcp");
     let address = Address::Tcp("127.0.0.1:0".parse().unwrap());
     on_a_shard(async |env| conformance::all(&Env::linux(env), &folder.0, &address).await);
+}
+
+#[test]
+fn a_recorder_keeps_the_contracts() {
+    let folder = Folder::new("conformance-recorder");
+    let address = Address::Tcp("127.0.0.1:0".parse().unwrap());
+    on_a_shard(async |env| {
+        conformance::all(&Recorder::new(Env::linux(env)).env(), &folder.0, &address).await
+    });
 }
 
 #[test]

@@ -1,17 +1,7 @@
 //! Records disk writes, to check later what a power loss at any point would have left.
 //!
-//! Owns the wrapper [`Recorder`] and the [`Log`] it fills; `replay` turns a prefix of the log into
-//! a file. Never alters the I/O. Tests wrap their environment in it, and so does a node on request.
-//! kill -9 can't reveal a missing flush, because the kernel keeps unflushed data.
-
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "images and saved records are ordinary files beside the environment, for tests"
-)]
-
-mod format;
-mod replay;
+//! Tests wrap their environment in a [`Recorder`], which never alters the I/O, and replay prefixes
+//! of its [`Log`]. kill -9 can't reveal a missing flush, because the kernel keeps unflushed data.
 
 use std::cell::RefCell;
 use std::io;
@@ -21,7 +11,7 @@ use std::rc::Rc;
 use ballast_block::AlignedBuf;
 use bytes::Bytes;
 
-pub use format::RecordError;
+
 
 use crate::disk::{Disk, File, OpenMode};
 use crate::{AnyFile, Env};
@@ -37,7 +27,7 @@ pub struct Log {
 pub enum Event {
     /// A file was opened for writing.
     Opened {
-        /// Its number: an index into [`Log::files`].
+        /// Its number, from 0 in the order in which files were first opened.
         file: usize,
         /// Its size, in bytes.
         size: u64,
@@ -72,10 +62,7 @@ pub enum Event {
 }
 
 impl Log {
-    /// The files that were opened for writing, by number.
-    pub fn files(&self) -> &[PathBuf] {
-        &self.files
-    }
+    
 
     pub fn events(&self) -> &[Event] {
         &self.events
