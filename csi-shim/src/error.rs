@@ -136,7 +136,8 @@ pub enum CallError {
     CallBroken(&'static str),
     #[error("there is no snapshot {0:?}: see `ballastctl snapshot list`")]
     SnapshotUnknown(String),
-    /// The cluster may have recorded the snapshot, and then takes it as soon as it can.
+    /// The cluster may have recorded the snapshot, and then takes it as soon as it can. `seen` is
+    /// why there is no answer.
     #[error("snapshot {name:?} may still be taken, so ask for it again: {seen}")]
     SnapshotUndecided { name: String, seen: Box<CallError> },
     #[error("another call for snapshot {0:?} is running: try again when it has ended")]

@@ -14,6 +14,7 @@ use crate::keys::KeysTable;
 use crate::limits::CONFIG_BYTES_MAX;
 use crate::size::Size;
 
+/// Support bundles hold its `Debug` output, so a field with a secret must hide its value.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConfigFile {

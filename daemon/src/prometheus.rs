@@ -89,6 +89,7 @@ impl Metrics {
         });
     }
 
+    /// `node` is read after the shards have answered: a node that joins gets its id meanwhile.
     pub async fn render(
         &self,
         shards: &[Shard],

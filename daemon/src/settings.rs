@@ -77,7 +77,7 @@ pub struct Settings {
     pub disks: Vec<Disk>,
     /// Its certificate's folder, and who needs one.
     pub tls: Option<Tls>,
-    /// For what the shards' configurations do not have.
+    /// The file with the flags applied. Take the disks and the node's id from `disks`.
     pub file: ConfigFile,
 }
 

@@ -146,7 +146,10 @@ fn the_cleaner_reads_a_segment_once_and_in_large_pieces() {
         let (reads, moved) = (env.disk.borrow().reads - before, pool.stats().cleaner_bytes_moved);
         assert!(moved > 8 << 20, "{moved}");
         // Headers and the ends of segments are read, too.
-        assert!(reads <= moved * 5 / 4 / CLEANER_TRANSFER_BYTES as u64, "{reads} reads for {moved}");
+        assert!(
+            reads <= moved * 5 / 4 / CLEANER_TRANSFER_BYTES as u64,
+            "{reads} reads for {moved}"
+        );
         check(&machine, &Vec::from_iter(0..200)).await;
     });
 }

@@ -109,7 +109,7 @@ elements! {
     (A, B, C, D, E)[3] = D; (A, B, C, D, E)[4] = E;
 }
 
-/// Implements [`Form`] by two expressions.
+/// Implements [`Form`]: `form!(Form: Type => Record, |value| store, |record| load)`.
 macro_rules! form {
     ($form:ident: $type:ty => $record:ty, |$value:pat_param| $store:expr, |$stored:pat_param| $load:expr) => {
         impl crate::stored::Form<$type> for $form {

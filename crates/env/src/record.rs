@@ -11,8 +11,6 @@ use std::rc::Rc;
 use ballast_block::AlignedBuf;
 use bytes::Bytes;
 
-
-
 use crate::disk::{Disk, File, OpenMode};
 use crate::{AnyFile, Env};
 
@@ -62,8 +60,6 @@ pub enum Event {
 }
 
 impl Log {
-    
-
     pub fn events(&self) -> &[Event] {
         &self.events
     }

@@ -525,7 +525,7 @@ impl Transmission {
             }
             Receiving::Over if !replies.has_remaining() => Want::Close,
             Receiving::Header
-            | Receiving::Admitting(_)
+            | Receiving::Admitting(_, _)
             | Receiving::AwaitingBuffer { .. }
             | Receiving::Ended
             | Receiving::Over => Want::Nothing,

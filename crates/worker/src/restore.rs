@@ -11,12 +11,12 @@ use ballast_block::show::show_size;
 use ballast_cluster::backups::protocol::{Call, Page, Read};
 use ballast_cluster::backups::{CheckWork, Finish, Outcome, RestoreWork};
 use ballast_cluster::limits::JOB_CALL_BLOCKS_MAX;
-use ballast_repository::{Changes, Loss, Piece, Reader};
+use ballast_repository::{Loss, Piece, Reader};
 use futures_util::future::try_join;
 
 use crate::attempt::Attempt;
 use crate::error::Stop;
-use crate::source::{data_at, garbled};
+use crate::source::{DataMap, data_at, garbled};
 
 /// Lost ranges that a restore names in its note. The worker's log has them all.
 const LOSSES_NOTED_MAX: usize = 8;
@@ -40,7 +40,7 @@ pub(crate) async fn run(attempt: &Attempt<'_>, work: &RestoreWork) -> Result<Fin
     let end = backup.blocks();
     let mut position = attempt.job().progress.position.min(end);
     attempt.begin_at(position, end);
-    let mut map = work.tested_by.map(|_| Changes::default());
+    let mut map = work.tested_by.map(|_| DataMap::default());
     let mut batch = read(&mut reader, position..end, work).await?;
     while position < end {
         let next = read(&mut reader, batch.runs.end..end, work);
@@ -112,7 +112,7 @@ async fn write(
     attempt: &Attempt<'_>,
     start: u64,
     batch: Batch,
-    test: Option<&mut Changes>,
+    test: Option<&mut DataMap>,
 ) -> Result<u64, Stop> {
     let Batch { runs, data, lost } = batch;
     let bytes = data.len() as u64;
@@ -142,7 +142,7 @@ async fn compare(
     attempt: &Attempt<'_>,
     start: u64,
     mut written: ChangedPage,
-    map: &mut Changes,
+    map: &mut DataMap,
 ) -> Result<(), Stop> {
     written.fill_gaps(start);
     let (mut asked, mut count) = (ChangedPage::default(), 0);

@@ -35,11 +35,14 @@ pub(crate) fn garbled() -> Stop {
     Stop::Later("an answer was damaged on its way from the node".to_owned())
 }
 
+/// A page of where a snapshot has data: its changes since nothing.
+pub(crate) type DataMap = Changes;
+
 /// Whether that block of the snapshot may be data, and up to where that is the same. `map` keeps
 /// the last page of its data, so blocks must be asked for in ascending order.
 pub(crate) async fn data_at(
     attempt: &Attempt<'_>,
-    map: &mut Changes,
+    map: &mut DataMap,
     block: u64,
 ) -> Result<(bool, u64), Stop> {
     if block >= map.end {
@@ -55,7 +58,7 @@ pub(crate) struct Snapshot<'a> {
     attempt: &'a Attempt<'a>,
     /// The changes from block 0 on, which told whether there are any to be had.
     pub(crate) first_changes: Option<Changes>,
-    map: Changes,
+    map: DataMap,
     expected: VecDeque<Range<u64>>,
     asked: VecDeque<Asked<'a>>,
     ready: VecDeque<(u64, Piece)>,

@@ -37,6 +37,7 @@ pub struct Attachment {
     pub export: String,
     /// Where it is served, the best first.
     pub addresses: Vec<Address>,
+    /// Must agree with the `@ro` of the export's name.
     pub read_only: bool,
 }
 

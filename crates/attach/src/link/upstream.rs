@@ -196,11 +196,12 @@ impl Upstream {
         self.tasks = JoinSet::new();
         let (sender, events) = mpsc::unbounded_channel();
         self.events = events;
-        self.tasks.spawn(find(self.target.clone(), sender));
+        self.tasks.spawn(reconnect(self.target.clone(), sender));
     }
 }
 
-async fn find(mut target: Target, events: mpsc::UnboundedSender<FromTask>) {
+/// Searches until a server opens the export. Only the end of the lease ends the search otherwise.
+async fn reconnect(mut target: Target, events: mpsc::UnboundedSender<FromTask>) {
     let mut warned_of = BTreeSet::new();
     let continues = |error: &ConnectError| {
         match error {

@@ -150,7 +150,8 @@ impl ClusterState {
                 .into());
             }
             let has_moved = set(&mut known.peer_address, peer_address);
-            return Ok(Effect::done(set(&mut known.labels, labels) || has_moved));
+            let is_relabelled = set(&mut known.labels, labels);
+            return Ok(Effect::done(has_moved || is_relabelled));
         }
         let all_vote = !self.level.has(Feature::Roster);
         let limit = if all_vote { VOTING_NODES_MAX } else { CLUSTER_NODES_MAX };

@@ -171,7 +171,7 @@ impl Closeness {
         self.in_zone += usize::from(site.domain[0] == other.domain[0]);
         self.in_rack += usize::from(site.domain == other.domain);
         let space = site.pool.space;
-        let has_room = space.used_bytes < space.share(MOVE_POOL_PERCENT_MAX);
+        let has_room = space.used_bytes < space.percent_of_capacity(MOVE_POOL_PERCENT_MAX);
         let is_partner = has_room && partners.contains(&site.pool.id);
         let has_enough = site.has_enough_partners || other.has_enough_partners;
         self.excess_partners += usize::from(has_enough && !is_partner);

@@ -452,7 +452,7 @@ impl Job {
     }
 
     /// Whether both jobs are for one series.
-    pub fn is_beside(&self, other: &Self) -> bool {
+    pub fn has_same_series(&self, other: &Self) -> bool {
         (&self.repository, self.series) == (&other.repository, other.series)
     }
 
@@ -601,7 +601,7 @@ impl Backups {
     }
 
     /// The open backups that a schedule has asked for.
-    pub(crate) fn open_of(&self, schedule: &str) -> impl Iterator<Item = &Job> {
+    pub(crate) fn open_of_schedule(&self, schedule: &str) -> impl Iterator<Item = &Job> {
         self.open().filter(move |job| job.backup().is_some_and(|work| work.schedule == schedule))
     }
 

@@ -75,7 +75,7 @@ impl PoolSpace {
     }
 
     /// That many percent of the capacity, in bytes.
-    pub fn share(&self, percent: u64) -> u64 {
+    pub fn percent_of_capacity(&self, percent: u64) -> u64 {
         self.capacity_bytes / 100 * percent
     }
 

@@ -9,7 +9,7 @@ use ballast_block::{GroupId, PoolId, ReplicaId};
 
 use super::{Replica, ReplicaState};
 use crate::shared::{Shared, SharedMap};
-use crate::stored::{Record, Stored, load_distinct, stored_as};
+use crate::stored::{Record, load_distinct, stored_as};
 
 /// It reads like a map. A replica counts until it is removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

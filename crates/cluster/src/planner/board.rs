@@ -221,7 +221,7 @@ impl<'a> Board<'a> {
             let used = load.bytes.max(reported + load.coming_bytes);
             !nodes.contains(&pool.node)
                 && !places.contains(&pool.place())
-                && used + tree.bytes <= pool.space.share(MOVE_POOL_PERCENT_MAX)
+                && used + tree.bytes <= pool.space.percent_of_capacity(MOVE_POOL_PERCENT_MAX)
                 && load.replicas + tree.replicas <= pool.disk.replicas_max()
                 && offers_base(state, tree.volume, pool.id)
                 && pool.disk.is_of(tree.volume.disks)

@@ -117,7 +117,8 @@ fn no_worker(control: &Control, job: &Job) -> Option<String> {
 fn full_pool(state: &ClusterState, job: &Job) -> Option<String> {
     let volume = state.volume(job.volume.filter(|_| job.fills())?)?;
     let mut pools = state.pools_under(&volume.part);
-    let full = pools.find(|pool| pool.space.used_bytes > pool.space.share(FULL_PERCENT))?;
+    let full =
+        pools.find(|pool| pool.space.used_bytes > pool.space.percent_of_capacity(FULL_PERCENT))?;
     Some(format!(
         "a pool of {} is full, or nearly so: see `ballastctl status`",
         state.node(full.node)?.name

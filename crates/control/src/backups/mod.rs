@@ -314,8 +314,10 @@ pub async fn back_up(
             ask(control, backup_job(control, id, volume, repository, work), begins_anew).await?
         }
     };
-    let not_taken = BackupCallError::BackupSnapshotNotTakenYet { job: job.number };
-    until_cut(control, &job).await.then_some(job).ok_or_else(|| not_taken.into())
+    if !until_cut(control, &job).await {
+        return Err(BackupCallError::BackupSnapshotNotTakenYet { job: job.number }.into());
+    }
+    Ok(job)
 }
 
 async fn until_cut(control: &Control, job: &Job) -> bool {

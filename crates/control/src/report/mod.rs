@@ -73,8 +73,9 @@ impl StatusReport {
         let said = report.and_then(|report| report.key.as_ref());
         let used = said.map(|said| said.key.id());
         let key = volume.key().or(used.as_ref().map(|key| key.name.as_str()))?.to_owned();
-        let is_rekeyed =
-            said.is_some_and(|said| !said.has_old_blocks && volume.key_asked() <= Some(said.asked));
+        let is_rekeyed = said.is_some_and(|said| {
+            !said.has_old_blocks && volume.key_asked().is_none_or(|own| own <= said.asked)
+        });
         Some(api::Encryption {
             key_version: used.filter(|used| used.name == key).map_or(0, |used| used.version),
             rekeying: report.map(|_| !is_rekeyed && volume.phase == VolumePhase::Ready),

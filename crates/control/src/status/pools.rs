@@ -122,7 +122,7 @@ pub fn pool(seen: &StatusReport, pool: &Pool, reasons: &mut Vec<api::HealthReaso
                 "{name} is full: writes that add blocks wait; delete or trim, or enlarge it{held}"
             ),
         );
-    } else if free < pool.space.share(NEARLY_FULL_PERCENT) {
+    } else if free < pool.space.percent_of_capacity(NEARLY_FULL_PERCENT) {
         let (free, remedy) = (show_size(free), "delete or trim (USED in `ballastctl volume list`)");
         add("pool-nearly-full", format!("{name} has {free} left: {remedy}{held}"));
     }

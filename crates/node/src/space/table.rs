@@ -69,7 +69,7 @@ struct Shares(BTreeMap<GroupId, (u64, u64)>);
 impl Shares {
     /// Whether a write adds blocks to a full pool, or takes its volume beyond its share of the
     /// pool's remaining space.
-    fn hold(&self, claim: SpaceClaim, report: &SpaceReportV1) -> bool {
+    fn must_wait(&self, claim: SpaceClaim, report: &SpaceReportV1) -> bool {
         let exceeds = |rest| self.taken(claim) + claim.ask.adds > rest;
         claim.ask.adds > 0 && (report.full || report.rest.is_some_and(exceeds))
     }
@@ -213,7 +213,7 @@ impl SpaceTable {
         let mut reservation = Reservation::Taken;
         for node in nodes {
             let Some(one) = heard.get(node).filter(|one| one.counts(now)) else { continue };
-            let held = shares.hold(claim, &one.report);
+            let held = shares.must_wait(claim, &one.report);
             let overtakes = || {
                 paces.is_within_share(group_id, now)
                     && !queue.has(group_id)
@@ -268,7 +268,7 @@ fn answer(
     let (mut full, mut short) = (Vec::new(), Vec::new());
     for node in &waiter.nodes {
         let Some(one) = heard.get(node).filter(|one| one.counts(now)) else { continue };
-        if shares.hold(waiter.claim, &one.report) {
+        if shares.must_wait(waiter.claim, &one.report) {
             full.push(*node);
         } else if (one.is_short(bytes, now) || awaited.contains(node))
             && (!is_within_share || one.is_short_for_all(bytes))

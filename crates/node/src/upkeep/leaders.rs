@@ -247,8 +247,8 @@ impl Presence {
     }
 }
 
-/// Notices the shards that have come back: from a restart, a lost link or maintenance. Has the last
-/// look at each shard, and when that changed unless it was told since.
+/// Notices the shards that have come back: from a restart, a lost link or maintenance. For each
+/// shard, holds the last state and the time of a change that is not reported yet.
 #[derive(Default)]
 struct Returns(Option<BTreeMap<NodeShard, (Presence, Option<Instant>)>>);
 

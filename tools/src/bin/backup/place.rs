@@ -93,6 +93,7 @@ fn setting<T>(
 }
 
 /// Zero for "off".
+/// "off" is a time of zero.
 fn time_or_off(text: &str) -> Option<Duration> {
     let seconds = parse_time(text).filter(|seconds| (1..=u32::MAX.into()).contains(seconds));
     if text == "off" { Some(Duration::ZERO) } else { seconds.map(Duration::from_secs) }
@@ -187,7 +188,8 @@ impl Place {
     pub fn check(&self) -> Result<Option<Duration>, Failure> {
         let advice = r#"such as "30d", or "off""#;
         let time = setting("check", self.check.as_deref(), advice, time_or_off)?;
-        Ok(time.or(Some(CHECK_DEFAULT)).filter(|time| !time.is_zero()))
+        let time = time.unwrap_or(CHECK_DEFAULT);
+        Ok((!time.is_zero()).then_some(time))
     }
 
     pub fn give_way(&self) -> Result<Duration, Failure> {

@@ -126,6 +126,7 @@ impl Records {
         locked(&self.ended).insert(volume_id.to_owned());
     }
 
+    /// Whether the volume is being detached.
     pub(super) fn has_ended(&self, volume_id: &str) -> bool {
         locked(&self.ended).contains(volume_id)
     }

@@ -172,7 +172,7 @@ impl KernelAttacher {
         let volume_id = &device.volume_id;
         let is_well = match what {
             ToDo::Secure if !self.could_have_tls(&device) => return None,
-            ToDo::Widen => return self.widen(&mut streams, index, volume_id),
+            ToDo::Widen => return self.widen(&mut streams, &device),
             ToDo::Check => !self.is_lost(&device, &streams) && !self.could_have_tls(&device),
             ToDo::Ask => !self.is_cut_off(volume_id, &streams) && !self.has_no_server(&device),
             ToDo::Secure | ToDo::Repair => false,
@@ -188,7 +188,7 @@ impl KernelAttacher {
             route.put_last(previous);
         }
         locked(&self.lost).insert(volume_id.clone());
-        if !self.repair(&mut streams, index, 1, &route) {
+        if !self.repair(&mut streams, &device, 1, &route) {
             return Some(ToDo::Repair);
         }
         locked(&self.lost).remove(volume_id);
@@ -200,11 +200,20 @@ impl KernelAttacher {
     ///
     /// A device that lost its server continues with one connection. Given several, the kernel would
     /// send all waiting requests on the first it gets, forcing the server to end the session.
-    fn repair(&self, streams: &mut Streams, index: u32, connections: u16, route: &Route) -> bool {
-        let Some(device) = Device::owned_by(&self.owner, index) else { return true };
-        let export = device.export.as_str();
+    fn repair(
+        &self,
+        streams: &mut Streams,
+        device: &Device,
+        connections: u16,
+        route: &Route,
+    ) -> bool {
+        let (index, export) = (device.index, device.export.as_str());
+        // The number may have passed to another device while this one was checked.
+        if Device::owned_by(&self.owner, index).is_none_or(|now| now.backend != device.backend) {
+            return true;
+        }
         tracing::info!(index, export, connections, "looking for a server");
-        match self.reconnect(streams, &device, route, connections, REPAIR_TIME) {
+        match self.reconnect(streams, device, route, connections, REPAIR_TIME) {
             Ok(()) => {
                 tracing::info!(index, export, "connected again");
                 true
@@ -220,10 +229,11 @@ impl KernelAttacher {
 
     /// Gives a device as many connections as it has queues, unless it is in use by now. Returns
     /// what is left to do.
-    fn widen(&self, streams: &mut Streams, index: u32, volume_id: &str) -> Option<ToDo> {
+    fn widen(&self, streams: &mut Streams, device: &Device) -> Option<ToDo> {
+        let index = device.index;
         quiet_at(index)?;
-        let route = self.route(waits(index), &self.records.read(volume_id).addresses);
-        (!self.repair(streams, index, queues(index), &route)).then_some(ToDo::Repair)
+        let route = self.route(waits(index), &self.records.read(&device.volume_id).addresses);
+        (!self.repair(streams, device, queues(index), &route)).then_some(ToDo::Repair)
     }
 
     /// Whether a device fell back to one connection and has been idle for a while.

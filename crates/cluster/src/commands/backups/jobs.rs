@@ -148,11 +148,12 @@ pub(super) fn ask(state: &mut ClusterState, ask: Ask) -> Result<bool, Error> {
         job = of_volume(job, volume);
         job.series = if begins_anew { job.id } else { job.series };
     }
-    let is_beside = |other: &&Job| other.is_beside(&job);
-    if state.backups.open().filter(is_beside).count() >= SERIES_JOBS_MAX {
+    let has_same_series = |other: &&Job| other.has_same_series(&job);
+    if state.backups.open().filter(has_same_series).count() >= SERIES_JOBS_MAX {
         return Err(BackupError::TooManyJobs { name: job.name }.into());
     }
-    let restore = state.backups.open().filter(is_beside).find(|other| other.restore().is_some());
+    let restore =
+        state.backups.open().filter(has_same_series).find(|other| other.restore().is_some());
     match (&job.work, restore) {
         (Work::Restore(_), _) => unreachable!("a restore comes with its volume"),
         (Work::Edit(work), Some(restore)) if work.edit != Edit::Undelete => {

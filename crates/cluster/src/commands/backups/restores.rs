@@ -166,7 +166,7 @@ pub(super) fn end(state: &mut ClusterState, job: &Job) {
 /// found, and the next backup does not build on that.
 pub(super) fn have_checked(state: &mut ClusterState, restore: &Job, work: CheckWork) {
     let work = Work::Check(work);
-    if state.backups.open().any(|job| job.is_beside(restore) && job.work == work) {
+    if state.backups.open().any(|job| job.has_same_series(restore) && job.work == work) {
         return;
     }
     let owner =
@@ -244,7 +244,9 @@ fn scratch_for(state: &ClusterState, job: Job, absent: &[NodeId]) -> Result<Rest
     check_create_volume(&create)?;
     for pool in placement::choose(state, &create)?.1 {
         let space = state.pools[&pool].space;
-        if space.used_bytes + snapshot.data_bytes > space.share(SNAPSHOT_POOL_PERCENT_MAX) {
+        if space.used_bytes + snapshot.data_bytes
+            > space.percent_of_capacity(SNAPSHOT_POOL_PERCENT_MAX)
+        {
             return Err(BackupError::NoRoomForRestoreTest { bytes: snapshot.data_bytes }.into());
         }
     }

@@ -160,8 +160,9 @@ fn ask_for_backups(
         return vec![error.to_string()];
     }
     let work = BackupWork { schedule: run.schedule.name.clone(), ..BackupWork::default() };
-    let busy =
-        BTreeSet::from_iter(state.backups.open_of(&work.schedule).filter_map(|job| job.volume));
+    let busy = BTreeSet::from_iter(
+        state.backups.open_of_schedule(&work.schedule).filter_map(|job| job.volume),
+    );
     for volume in volumes.iter().filter(|id| !busy.contains(id)) {
         let (id, repository) = (run.random.derive(&volume.to_string()), repository.to_owned());
         let job = Job::new(id, repository, Work::Backup(work.clone()), asked_ms);

@@ -520,9 +520,11 @@ fn cut(state: &mut ClusterState, command: &StandbyCommand, epoch: u64) -> Result
 
 /// Fails a job that its worker reports as done, if the snapshot that it needs is not there.
 pub(super) fn judge(state: &ClusterState, job: &Job, finish: &mut Finish) {
+    if finish.end.outcome != Outcome::Done {
+        return;
+    }
     let is_readable = |id| state.snapshot(id).is_some_and(|(_, result)| result.is_readable());
     finish.problem = match &job.work {
-        _ if finish.end.outcome != Outcome::Done => return,
         Work::Follow(work) if !work.result.is_some_and(is_readable) => {
             "the snapshot of its result was not cut: it is tried again".to_owned()
         }

@@ -150,7 +150,7 @@ fn use_key(state: &mut ClusterState, id: KeyId) -> Result<bool, Error> {
 }
 
 fn restore(state: &mut ClusterState, Restore { volume, key, asked }: Restore) -> bool {
-    let is_older = |volume: &&mut Volume| volume.key_asked() < Some(asked);
+    let is_older = |volume: &&mut Volume| volume.key_asked().is_none_or(|own| own < asked);
     let Some(volume) = state.volumes.get_mut(&volume).filter(is_older) else { return false };
     let id = volume.id;
     set_key(state, id, key.name.clone(), asked);

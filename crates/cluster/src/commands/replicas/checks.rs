@@ -87,7 +87,7 @@ fn room(state: &ClusterState, pool: &Pool) -> u64 {
     let coming =
         changes.filter(|change| change.add.iter().any(|id| state.replicas[id].pool == pool.id));
     let taken = coming.map(|change| change.bytes).fold(pool.space.used_bytes, u64::saturating_add);
-    pool.space.share(MOVE_POOL_PERCENT_MAX).saturating_sub(taken)
+    pool.space.percent_of_capacity(MOVE_POOL_PERCENT_MAX).saturating_sub(taken)
 }
 
 /// Whether `pool` may get a new replica, while those in `leaving` go.

@@ -63,7 +63,8 @@ impl Volume {
     ) -> Result<(), Error> {
         let pools = state.pools_under(&self.part).filter(|pool| !pool.is_lost());
         for pool in pools.filter(|pool| !absent.contains(&pool.node)) {
-            let room_bytes = pool.space.share(percent).saturating_sub(pool.space.used_bytes);
+            let room_bytes =
+                pool.space.percent_of_capacity(percent).saturating_sub(pool.space.used_bytes);
             if adds_bytes > room_bytes {
                 return Err(SnapshotError::NoRoomForRewrite {
                     volume: self.name.clone(),
