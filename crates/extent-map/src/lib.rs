@@ -46,6 +46,7 @@ mod merge;
 mod page;
 mod places;
 mod prune;
+mod recount;
 mod root;
 mod scrub;
 mod shelf;
