@@ -57,7 +57,7 @@ fn checked() {
 
 #[test]
 fn bounded() {
-    holds(1010, "stop,stall-disk,slow-link", "peer-backlog");
+    holds(1016, "stop,stall-disk,slow-link", "peer-backlog");
 }
 
 #[test]
