@@ -133,21 +133,21 @@ impl Client {
         }
     }
 
-    /// The cluster's health. A node that has not joined knows nothing of it, so its answer is
-    /// returned only if no other node has a better one.
+    /// The cluster's health. A node that has not joined, or that the cluster rejects, knows nothing
+    /// of the other nodes, so its answer is returned only if no other node has a better one.
     pub async fn get_status(
         &self,
         request: v1::GetStatusRequest,
     ) -> Result<v1::GetStatusResponse, Status> {
         let ignorant = OnceLock::new();
-        let has_joined = |status: v1::GetStatusResponse| {
-            if status.counts.is_none_or(|counts| counts.nodes_up > 0) {
+        let from_member = |status: v1::GetStatusResponse| {
+            if is_from_member(&status) {
                 return Ok(status);
             }
             ignorant.get_or_init(|| status);
-            Err(Status::unavailable("the node has not joined yet"))
+            Err(Status::unavailable("the node is not a member of the cluster"))
         };
-        let answer = self.call_until::<rpc::GetStatus>(request, has_joined).await;
+        let answer = self.call_until::<rpc::GetStatus>(request, from_member).await;
         answer.or_else(|error| ignorant.into_inner().ok_or_else(|| without_see_status(error)))
     }
 
@@ -272,6 +272,15 @@ async fn send<R: Rpc>(
     grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
     let answer = grpc.unary(request, PathAndQuery::from_static(R::PATH), ProstCodec::default());
     Ok(answer.await?.into_inner())
+}
+
+/// Members report a rejected node as degraded. Only the rejected node itself says unavailable.
+fn is_from_member(status: &v1::GetStatusResponse) -> bool {
+    let is_own_refusal = |reason: &v1::HealthReason| {
+        reason.code == "node-refused" && reason.severity() == v1::ClusterHealth::Unavailable
+    };
+    status.counts.is_none_or(|counts| counts.nodes_up > 0)
+        && !status.reasons.iter().any(is_own_refusal)
 }
 
 /// Whoever writes the file may be about to correct it.

@@ -201,3 +201,31 @@ fn the_status_of_a_joining_node_does_not_look_like_an_empty_cluster() {
     let said = crate::done(&Node::serve(Joining), "status");
     assert!(said.contains("this node has not joined yet") && !said.contains("0 of 3"), "{said}");
 }
+
+/// A node that has been removed and still runs.
+struct Removed;
+
+#[tonic::async_trait]
+impl Admin for Removed {
+    async fn get_status(
+        &self,
+        _: Request<v1::GetStatusRequest>,
+    ) -> Result<Response<v1::GetStatusResponse>, Status> {
+        let (health, code) = (v1::ClusterHealth::Unavailable.into(), "node-refused".to_owned());
+        Ok(Response::new(v1::GetStatusResponse {
+            health,
+            reasons: vec![v1::HealthReason { severity: health, code, ..Default::default() }],
+            counts: Some(v1::Counts { nodes: 3, nodes_up: 1, ..Default::default() }),
+            ..Default::default()
+        }))
+    }
+}
+
+#[test]
+fn the_status_of_a_removed_node_is_shown_only_if_no_member_answers() {
+    let (removed, member) = (Node::serve(Removed), Node::start());
+    let said = ballastctl(&format!("{},{}", removed.url(), member.url()), "status").out;
+    assert!(said.contains("degraded") && !said.contains("node-refused"), "{said}");
+    let said = ballastctl(&format!("{},{}", removed.url(), nobody()), "status").out;
+    assert!(said.contains("unavailable") && said.contains("node-refused"), "{said}");
+}
