@@ -160,6 +160,9 @@ fn pool(config: &NodeConfig, shard: ShardId, file: &Path, runs: &mut bool) -> Fo
                 Err(error) => Found::Bad(error.to_string()),
             }
         }
+        Holds::Pool { cluster, .. } if cluster == config.cluster && !config.lists_nodes() => {
+            Found::Bad(format!("{what}, which belongs to another node: use the right disk"))
+        }
         Holds::Pool { cluster, .. } => {
             let setting = if cluster == config.cluster { "node" } else { "cluster" };
             Found::Bad(format!(

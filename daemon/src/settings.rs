@@ -296,11 +296,16 @@ fn labels(labels: BTreeMap<String, String>) -> Result<BTreeMap<String, String>, 
     if are_labels_in_bounds(&labels) {
         return Ok(labels);
     }
-    let limit = format!(
-        "at most {NODE_LABELS_MAX} labels, with keys and values of up to {LABEL_BYTES_MAX} \
-             bytes"
-    );
-    setting("labels", format!("has an empty key or exceeds a limit: a node has {limit}"))
+    let problem = if labels.len() > NODE_LABELS_MAX {
+        format!("has {} labels: at most {NODE_LABELS_MAX} are allowed", labels.len())
+    } else if labels.contains_key("") {
+        "has an empty key".to_owned()
+    } else {
+        format!(
+            "has a label that is too long: the limit is {LABEL_BYTES_MAX} bytes per key or value"
+        )
+    };
+    setting("labels", problem)
 }
 
 /// Whether another machine could connect to it.

@@ -100,7 +100,7 @@ fn only_an_empty_disk_is_formatted() {
     let id = String::from_utf8(made.stdout).unwrap();
     assert_eq!(id.trim().len(), 36, "the pool's id is printed: {id:?}");
 
-    // A former pool is already is this node's pool, even with one superblock copy gone.
+    // A former pool is never formatted again, even with one superblock copy gone.
     let before = checksum(&pool);
     assert_refused(&format(&["--overwrite-foreign"]), 1, "already is this node's pool");
     assert_eq!(checksum(&pool), before);

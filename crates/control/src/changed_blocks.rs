@@ -19,9 +19,7 @@ pub enum ChangedBlocksError {
     /// The volume has neither that snapshot nor its bookmark.
     #[code(NotFound)]
     #[error(
-        "volume {volume:?} has no record of the changes since snapshot {since}. Check with \
-         `ballastctl snapshot list` that the snapshot does not belong to another volume, then make \
-         a full copy: a record is lost some time after its snapshot is deleted, and in a recovery"
+        "volume {volume:?} has no record of the changes since snapshot {since}: make a full copy"
     )]
     BookmarkUnknown { volume: String, since: SnapshotId },
     #[code(InvalidArgument)]

@@ -227,12 +227,15 @@ pub enum OpenExportError {
         /// Who holds the lease.
         holder: String,
     },
-    /// The lease that the client named is not in force, or does not allow this access.
+    /// The lease that the client named is not in force.
     #[error(
-        "lease {0} of the volume {LEASE_NOT_IN_FORCE}, or is read-only; acquire a lease with \
+        "lease {0} of the volume {LEASE_NOT_IN_FORCE}, so acquire a new lease with \
          `ballastctl volume attach`"
     )]
     LeaseNotInForce(Epoch),
+    /// The client wants to write under a read-only lease.
+    #[error("lease {0} of the volume is read-only: open NAME@ro,lease=EPOCH")]
+    LeaseReadOnly(Epoch),
     /// This node serves only clients that name a lease.
     #[error(
         "this node serves volumes under a lease only: acquire one with `ballastctl volume attach` \

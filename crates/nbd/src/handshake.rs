@@ -393,6 +393,7 @@ fn reply_of(error: &OpenExportError) -> u32 {
         OpenExportError::AlreadyAttached { .. }
         | OpenExportError::LeasedElsewhere { .. }
         | OpenExportError::LeaseNotInForce(_)
+        | OpenExportError::LeaseReadOnly(_)
         | OpenExportError::LeaseNeeded
         | OpenExportError::SnapshotNotReady(_)
         | OpenExportError::SnapshotNotLeased(_)

@@ -46,6 +46,17 @@ fn a_holder_whose_lease_was_taken_is_closed_and_told_why_when_it_comes_back() {
     writes(&mut Connection::open(&uri(&second)).expect("it opens"), 1);
 }
 
+#[test]
+fn a_writer_under_a_read_only_lease_is_told_that_the_lease_is_read_only() {
+    let cluster = small("read-only-lease");
+    let acquire = ["lease", "acquire", "demo", "--host", "host-1", "--read-only", "-o", "json"];
+    let json: Value = serde_json::from_str(&cluster.ballastctl(1, &acquire)).expect("JSON");
+    let uri = cluster.uri(1).replace("demo", json["export"].as_str().expect("an export"));
+    let refused = Connection::open(&uri.replace("@ro,", "@")).expect_err("it may not write");
+    assert!(refused.to_string().contains("of the volume is read-only"), "{refused}");
+    Connection::open(&uri).expect("it opens for reading");
+}
+
 mod long {
     use super::*;
 

@@ -369,7 +369,7 @@ pub enum ReplicaError {
     ReplicasMovedOn { volume: String },
     #[error(
         "the replicas of volume {volume:?} are already changing: wait for the change to finish \
-         (`ballastctl volume show`), or cancel it with `ballastctl volume move --cancel`"
+         (`ballastctl volume show`), or run `ballastctl volume move {volume} --cancel`"
     )]
     ChangeInProgress { volume: String },
     #[error(

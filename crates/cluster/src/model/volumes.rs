@@ -230,6 +230,10 @@ impl Volume {
         self.leases.iter().find(|lease| lease.host == host)
     }
 
+    pub fn is_read_only_lease(&self, epoch: Epoch) -> bool {
+        self.lease_of_epoch(epoch).is_some_and(|lease| lease.read_only)
+    }
+
     pub fn lease_of_epoch(&self, epoch: Epoch) -> Option<&Lease> {
         self.leases.iter().find(|lease| lease.epoch == epoch)
     }

@@ -123,7 +123,7 @@ pub enum Hold {
          remove them with `ballastctl node remove --dead`"
     )]
     ManySilent,
-    #[error("the volume has no leader, or is still being created: see `ballastctl status`")]
+    #[error("the volume is not in service: see `ballastctl status`")]
     NoLeader,
     #[error(
         "the replica has diverged: export any data you need from it, then move it with \

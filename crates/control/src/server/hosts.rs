@@ -19,7 +19,7 @@ use crate::report::ancestry::api_origin;
 pub enum HostError {
     #[error("{0} may {1}: anything more needs the role controller")]
     HostNotAllowed(Caller, &'static str),
-    #[error("{0} has no such lease of that volume, or it is not in force")]
+    #[error("{0} does not hold this lease of the volume")]
     HostHasNoLease(Caller),
 }
 

@@ -78,7 +78,11 @@ impl Groups {
         let ask = ContentAskV1 { kind, fs_type, epoch: Epoch::encode(by.lease()) };
         let reply = self.ask_leader(&known, ask).await?;
         if let Some(epoch) = by.lease().filter(|_| reply.not_leased) {
-            return Err(LeaseError::NotLeased { volume: known.name, epoch });
+            return Err(if known.is_read_only_lease(epoch) {
+                LeaseError::LeaseReadOnly { volume: known.name, epoch }
+            } else {
+                LeaseError::NotLeased { volume: known.name, epoch }
+            });
         }
         // A newer leader may report a kind unknown here. Such a volume must not be formatted.
         let content = Content::from_kind(reply.content, &reply.fs_type).unwrap_or(Content::Raw);

@@ -30,13 +30,18 @@ pub enum LeaseError {
     #[error("volume {0:?} has no quorum of replicas. Check the volume's nodes, then retry")]
     #[code(Unavailable)]
     VolumeHasNoQuorum(String),
-    /// The caller tried to set a volume's content under a lease that does not allow writing.
     #[error(
-        "lease {} of volume {volume:?} is not in force, or is read-only, so the host's report of \
-         the volume's content is ignored. `ballastctl lease list` shows the current leases",
+        "lease {} of volume {volume:?} is not in force, so the host's report of the volume's \
+         content is ignored. `ballastctl lease list` shows the current leases",
         .epoch.get()
     )]
     NotLeased { volume: String, epoch: Epoch },
+    #[error(
+        "lease {} of volume {volume:?} is read-only, so the host's report of the volume's content \
+         is ignored. Attach the volume for writing",
+        .epoch.get()
+    )]
+    LeaseReadOnly { volume: String, epoch: Epoch },
 }
 
 /// A call that only a volume's leader answers. Its reply's fields begin at 3

@@ -280,7 +280,7 @@ impl Exports<'_> {
             None => attach().await.map(|client| Some(Rc::new(client))),
             Some(member) => member.attached(attach).await,
         };
-        let client = client.map_err(|error| refusal(error, &volume))?;
+        let client = client.map_err(|error| refusal(error, &volume, read_only))?;
         let client = client.ok_or_else(|| OpenExportError::NotServedHere {
             why: "another connection of this session has ended".to_owned(),
         })?;
@@ -299,11 +299,14 @@ impl Exports<'_> {
     }
 }
 
-fn refusal(error: AttachError, volume: &Volume) -> OpenExportError {
+fn refusal(error: AttachError, volume: &Volume, read_only: bool) -> OpenExportError {
     match error {
         AttachError::VolumeUnknown(_) => OpenExportError::Unknown,
         AttachError::Held(node) => {
             OpenExportError::AlreadyAttached { holder: format!("a client of {node}") }
+        }
+        AttachError::NotLeased(epoch) if !read_only && volume.is_read_only_lease(epoch) => {
+            OpenExportError::LeaseReadOnly(epoch)
         }
         AttachError::NotLeased(epoch) => OpenExportError::LeaseNotInForce(epoch),
         AttachError::Leased => OpenExportError::LeasedElsewhere { holder: holders(volume) },

@@ -20,7 +20,7 @@ use crate::output::{Field, joined, object, or_dash, table};
 #[command(after_help = "To restore a backup:\n  \
                   ballastctl volume create db2 --from-backup offsite/db@latest --wait")]
 pub enum BackupCommand {
-    /// Back up a volume. The backup has the volume's contents as of the moment this command returns
+    /// Back up a volume. The backup has every write that was acknowledged before the command began
     Create(Create),
     /// List the backups of all repositories, one repository or one volume. Exit code 3: the list
     /// may be incomplete

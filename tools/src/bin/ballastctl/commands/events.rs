@@ -133,11 +133,11 @@ fn check(heads: &[Head], kept: &Head) -> Result<(), Failure> {
         } else if number > last {
             format!(
                 "the cluster's last event is number {last}. Check that the hash is from this \
-                 cluster, and whether `ballastctl events` shows a recovery, which can lose events"
+                 cluster, and whether `ballastd recover` was run since, which can lose events"
             )
         } else {
             "the cluster has different events. Check that the hash is from this cluster. If it is, \
-             and `ballastctl events` shows no recovery since then, the events were altered"
+             and `ballastd recover` was not run since then, the events were altered"
                 .to_owned()
         };
         Err(Failure::Failed(format!(

@@ -81,6 +81,7 @@ async fn poll_empty(
     let client = cx.renewed();
     let plan = client.get_plan(emptied.clone()).await?;
     let found = client.get_node(v1::GetNodeRequest { node: emptied.drain_of.clone() }).await?;
+    let is_leaving = found.node.as_ref().is_some_and(|node| node.leaving);
     let is_ended = match &emptied.pool_id {
         Some(id) => found.pools.iter().any(|pool| pool.id == *id && !pool.retired),
         None => found.node.is_some_and(|node| !node.draining),
@@ -90,6 +91,7 @@ async fn poll_empty(
         && plan.moves.iter().all(|planned| planned.blocked || !planned.running);
     let progress = plan.to_string();
     match is_stuck {
+        _ if is_ended && is_leaving => Err(Failure::Failed(not_empty("the node is being removed"))),
         _ if is_ended => Err(Failure::Failed(not_empty("the drain was cancelled"))),
         _ if plan.moves.is_empty() => Ok(Poll::Done(plan)),
         true => {

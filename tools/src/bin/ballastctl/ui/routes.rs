@@ -121,11 +121,11 @@ async fn confirm(State(site): State<Shared>, mut request: Request) -> Response {
     let form_type = HeaderValue::from_static("application/x-www-form-urlencoded");
     request.headers_mut().insert(CONTENT_TYPE, form_type);
     let read = tokio::time::timeout(HEAD_WAIT_MAX, Form::<Query>::from_request(request, &()));
-    let Ok(Ok(Form(form))) = read.await else {
-        let text = format!(
-            "A form must have at most {FORM_BYTES_MAX} bytes, and must be sent without delay.\n"
-        );
-        return (StatusCode::PAYLOAD_TOO_LARGE, text).into_response();
+    let refuse = |text: String| (StatusCode::PAYLOAD_TOO_LARGE, text).into_response();
+    let form = match read.await {
+        Ok(Ok(Form(form))) => form,
+        Ok(Err(_)) => return refuse(format!("A form must have at most {FORM_BYTES_MAX} bytes.\n")),
+        Err(_) => return refuse("The form did not arrive in time. Send it again.\n".to_owned()),
     };
     let looked = site.watch.look().await;
     let view = match &looked {

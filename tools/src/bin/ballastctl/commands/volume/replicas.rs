@@ -171,7 +171,11 @@ impl Set {
             return Ok(seen);
         }
         let why = non_empty(&seen.volume.change_cancelled);
-        Err(cancelled(&seen.volume, why.map_or("its goal was changed or cancelled", |why| why)))
+        let of_goal = match seen.volume.goal.and_then(|goal| goal.replicas) {
+            Some(other) => format!("its goal was changed to {other} replicas"),
+            None => "its goal was cancelled".to_owned(),
+        };
+        Err(cancelled(&seen.volume, why.map_or(of_goal.as_str(), |why| why)))
     }
 }
 
@@ -312,9 +316,9 @@ async fn watch(cx: &Context, id: &str, until: Until) -> Result<Found, Failure> {
             return Ok(Poll::Advancing(change.progress.clone()));
         }
         let message = format!(
-            "the membership change of volume {:?} has been blocked for {} s: {}. The change \
+            "the membership change of volume {0:?} has been blocked for {1} s: {2}. The change \
              continues in the background. Until clones start to follow it, you can cancel it \
-             with `ballastctl volume move --cancel`",
+             with `ballastctl volume move {0} --cancel`",
             seen.volume.name,
             cx.options.timeout.as_secs(),
             change.progress

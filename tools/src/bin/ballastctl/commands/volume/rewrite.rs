@@ -99,7 +99,8 @@ pub struct Rekey {
     #[arg(long, value_name = "NAME")]
     key: Option<String>,
     /// Wait until all blocks are rewritten and the reachable pools have erased the unencrypted
-    /// blocks that no snapshot needs. --timeout limits only the time without progress
+    /// blocks. While unencrypted snapshots exist, the erasure is deferred and is not waited for.
+    /// --timeout limits only the time without progress
     #[arg(long)]
     wait: bool,
 }
