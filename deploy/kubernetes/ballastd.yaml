@@ -28,6 +28,8 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: ballastd}
       annotations:
+        # Karpenter takes a node that runs only DaemonSets for empty, and would delete it.
+        karpenter.sh/do-not-disrupt: "true"
         kubectl.kubernetes.io/default-container: ballastd
         prometheus.io/scrape: "true"
         prometheus.io/port: "7432"

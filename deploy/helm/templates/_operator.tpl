@@ -74,6 +74,8 @@ shared: |
 {{- $pod := .object.spec.template.spec -}}
 {{- $container := first $pod.containers -}}
 {{- $_ := unset .object.spec "minReadySeconds" -}}
+{{- /* It would also hold a node whose replicas have all moved away. */ -}}
+{{- $_ := unset .object.spec.template.metadata.annotations "karpenter.sh/do-not-disrupt" -}}
 {{- $_ := set $container.readinessProbe.httpGet "path" "/readyz?include=sync" -}}
 {{- $script := printf `trap 'exit 1' TERM
 echo "Waiting for this node's file. If it does not come in two minutes, see the log of ballast-operator."

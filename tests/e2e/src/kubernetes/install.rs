@@ -35,6 +35,7 @@ fn listed(heading: &str) -> Section {
 /// The commands that install listed nodes, of which no single installation runs all.
 struct Steps {
     label: String,
+    annotate: String,
     kustomize: String,
     helm: [String; 3],
     format: [String; 4],
@@ -47,6 +48,7 @@ impl Steps {
         let mut guide = listed("Install");
         Steps {
             label: guide.take(),
+            annotate: guide.take(),
             kustomize: guide.take(),
             helm: std::array::from_fn(|_| guide.take()),
             format: std::array::from_fn(|_| guide.take()),
@@ -100,7 +102,9 @@ impl Cluster {
 
     /// Makes all nodes storage nodes.
     pub fn label_nodes(&self) {
-        self.shell("default").run(&Steps::read().label);
+        let (steps, mut shell) = (Steps::read(), self.shell("default"));
+        shell.run(&steps.label);
+        shell.run(&steps.annotate);
     }
 
     /// Raises the feature level now, unless it has risen by itself.

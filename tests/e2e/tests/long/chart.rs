@@ -237,6 +237,16 @@ fn loading_modules_is_optional() {
 }
 
 #[test]
+fn storage_pods_hold_their_nodes_against_karpenter_where_no_operator_runs() {
+    let scratch = Scratch::new("chart-karpenter");
+    for (values, wanted) in [(EXAMPLE, Some("true")), ("disks: [/x]", None)] {
+        let objects = made(&scratch, values);
+        let metadata = &find(&objects, "DaemonSet", "ballastd")["spec"]["template"]["metadata"];
+        assert_eq!(metadata["annotations"]["karpenter.sh/do-not-disrupt"].as_str(), wanted);
+    }
+}
+
+#[test]
 fn the_kubelets_folder_changes_everywhere() {
     let objects = made_with("chart-kubelet", "kubeletDir: /var/lib/k0s/kubelet/");
     let pod = pod_of(&objects, "DaemonSet", "ballast-csi-node").to_string();
