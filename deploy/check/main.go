@@ -3,7 +3,8 @@
 // It reads each document of each file named on its command line into Kubernetes' own Go type of the
 // document's apiVersion and kind, and refuses what that type does not have: a field unknown or
 // written in other capitals, one given twice, a value of another type. It asks no cluster, so it
-// knows nothing of what only a server judges, such as fields that are required.
+// knows nothing of what only a server judges, such as fields that are required. It also refuses a
+// pod that SELinux would keep from its host's paths.
 //
 // For each document it prints one line of JSON, {"file": ..., "document": ...}; what is wrong
 // goes to standard error, and the exit code is 1 then.
@@ -169,6 +170,7 @@ func check(file string, document []byte) error {
 	if definition, is := object.(*extensions.CustomResourceDefinition); is {
 		problems = append(problems, checkDefinition(definition)...)
 	}
+	problems = append(problems, checkSELinux(object)...)
 	return errors.Join(append(problems, err)...)
 }
 

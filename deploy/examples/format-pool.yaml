@@ -12,6 +12,9 @@ spec:
   nodeName: node-a
   restartPolicy: Never
   automountServiceAccountToken: false
+  securityContext:
+    # SELinux lets no confined container write the host's files. Hosts without SELinux ignore this.
+    seLinuxOptions: {type: spc_t}
   containers:
     - name: format
       # kustomize does not process this file, so give the image's full name.

@@ -12,6 +12,9 @@ spec:
   automountServiceAccountToken: false
   # As a container's first process, `sleep` ignores SIGTERM.
   terminationGracePeriodSeconds: 1
+  securityContext:
+    # SELinux lets no confined container write the host's files. Hosts without SELinux ignore this.
+    seLinuxOptions: {type: spc_t}
   containers:
     - name: shell
       # kustomize does not process this file, so give the image's full name.

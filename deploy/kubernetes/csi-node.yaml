@@ -39,6 +39,10 @@ spec:
       tolerations: [{operator: Exists}]
       # The driver waits up to 20 s for running calls (docs/reference/csi.md).
       terminationGracePeriodSeconds: 30
+      securityContext:
+        # SELinux lets a confined container neither load a module, nor write the host's folders, nor
+        # reach the socket of the privileged driver. Hosts without SELinux ignore this.
+        seLinuxOptions: {type: spc_t}
       initContainers:
         # Loads the kernel's NBD and NVMe/TCP clients and its TLS. Either client is enough. Where no
         # container may load modules, as on Talos, remove this one and the volume `modules`.

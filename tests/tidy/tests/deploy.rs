@@ -7,7 +7,7 @@ use std::process::Command;
 use ballast_tidy::{files, root};
 
 /// What is a right, or gives one away, wherever it stands in a line.
-const RIGHTS: [&str; 14] = [
+const RIGHTS: [&str; 15] = [
     "hostPath:",
     "hostNetwork:",
     "hostPID:",
@@ -18,6 +18,7 @@ const RIGHTS: [&str; 14] = [
     "procMount:",
     "seccompProfile:",
     "appArmorProfile:",
+    "seLinuxOptions:",
     "runAsUser:",
     "mountPropagation:",
     "- apiGroups:",

@@ -9,6 +9,9 @@ metadata:
 spec:
   template:
     spec:
+      securityContext:
+        # Unchanged: SELinux would refuse a confined ballastd its pools and io_uring.
+        seLinuxOptions: {type: spc_t}
       containers:
         - name: ballastd
           securityContext:

@@ -50,6 +50,10 @@ spec:
       # ballastd stops cleanly within 15 s (docs/reference/configuration.md, "Health"). The rest is
       # a margin for slow machines.
       terminationGracePeriodSeconds: 30
+      securityContext:
+        # SELinux lets a confined container neither write the host's folders nor use io_uring.
+        # Hosts without SELinux ignore this.
+        seLinuxOptions: {type: spc_t}
       initContainers:
         # The NBD socket gives access to every volume, and the kubelet creates its folder readable
         # by all.
