@@ -71,7 +71,8 @@
 {{- define "ballast.modules" -}}
 {{- if and (eq .object.kind "DaemonSet") (eq .object.metadata.name "ballast-csi-node") (not (dig "loadModules" true .root.Values.AsMap)) -}}
 {{- $pod := unset .object.spec.template.spec "initContainers" -}}
-{{- $volumes := dict "all" $pod.volumes "patch" (list (dict "name" "modules" "$patch" "delete")) "key" "name" -}}
+{{- $gone := list (dict "name" "modules" "$patch" "delete") (dict "name" "host-root" "$patch" "delete") -}}
+{{- $volumes := dict "all" $pod.volumes "patch" $gone "key" "name" -}}
 {{- $_ := set $pod "volumes" (include "ballast.patched" $volumes | fromYamlArray) -}}
 {{- end -}}
 {{- end -}}

@@ -11,7 +11,7 @@ spec:
     spec:
       # There may be no module to load.
       initContainers:
-        - {name: load-nbd, command: [modprobe, --version]}
+        - {name: load-nbd, command: [sh, -c, "modprobe --version && chroot /host true"]}
       containers:
         - name: ballast-csi
           # Without this right no mounted ext4 grows: a growth that fails, on every machine.

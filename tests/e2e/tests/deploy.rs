@@ -469,6 +469,22 @@ mod long {
     }
 
     #[test]
+    fn the_hosts_modprobe_loads_what_the_images_cannot() {
+        let objects = objects_of(&["deploy/kubernetes/csi-node.yaml".to_owned()]);
+        let driver = objects.iter().find_map(|(_, object)| pod(object)).expect("there is one");
+        let loader = &driver["initContainers"][0];
+        let stand_ins = r#"modprobe() { test "$1" = tls; }; chroot() { echo "$*"; }"#;
+        let script = format!("{stand_ins}\n{}", text(&loader["command"][2]));
+        // The exit code depends on this machine's modules.
+        let asked = String::from_utf8_lossy_owned(output("sh", &["-c", &script]).stdout);
+        assert_eq!(asked, "/host modprobe nvme-tcp\n/host modprobe nbd max_part=0\n");
+        let mount = list(&loader["volumeMounts"]).find(|mount| mount["mountPath"] == "/host");
+        let name = &mount.expect("the host's root is mounted")["name"];
+        let volume = list(&driver["volumes"]).find(|volume| volume["name"] == *name);
+        assert_eq!(volume.expect("it is there")["hostPath"]["path"], "/");
+    }
+
+    #[test]
     fn objects_fit_together() {
         let objects = whole_objects();
         let is_there = |kind: &str, name: &Value| {

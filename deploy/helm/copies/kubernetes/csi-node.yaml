@@ -46,23 +46,35 @@ spec:
         seLinuxOptions: {type: spc_t}
       initContainers:
         # Loads the kernel's NBD and NVMe/TCP clients and its TLS. Either client is enough. Where no
-        # container may load modules, as on Talos, remove this one and the volume `modules`.
+        # container may load modules, as on Talos, remove this one and the volumes that it mounts.
         - name: load-nbd
           image: ballast
           imagePullPolicy: IfNotPresent
           # No partitions by NBD: a raw volume's contents belong to its pod, and a host that used
           # them would keep the volume from being detached. NVMe has no such option, so see
           # deploy/udev. A built-in client needs no loading.
-          command: [sh, -c, "modprobe -a nvme-tcp tls; modprobe nbd max_part=0; test -e /sys/module/nbd -o -e /sys/module/nvme_tcp"]
+          # The image's modprobe can't read modules compressed with gzip, as Alpine's are. The host's
+          # can, but not every host has one in the PATH.
+          command:
+            - sh
+            - -c
+            - |
+              load() { modprobe "$@" || chroot /host modprobe "$@"; }
+              load nvme-tcp
+              load tls
+              load nbd max_part=0
+              test -e /sys/module/nbd -o -e /sys/module/nvme_tcp
           resources: {requests: {cpu: 5m, memory: 8Mi}, limits: {memory: 64Mi}}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-              # Needed to load modules.
-              add: [SYS_MODULE]
-          volumeMounts: [{name: modules, mountPath: /lib/modules, readOnly: true}]
+              # To load modules, and to run the host's modprobe.
+              add: [SYS_MODULE, SYS_CHROOT]
+          volumeMounts:
+            - {name: modules, mountPath: /lib/modules, readOnly: true}
+            - {name: host-root, mountPath: /host, readOnly: true}
       containers:
         - name: ballast-csi
           image: ballast
@@ -162,6 +174,9 @@ spec:
         # The kernel's modules, for modprobe only.
         - name: modules
           hostPath: {path: /lib/modules, type: DirectoryOrCreate}
+        # The host's own modprobe, with its libraries.
+        - name: host-root
+          hostPath: {path: /, type: Directory}
         # For mount and blkid, which keep small files in /run; gone with the pod.
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 8Mi}

@@ -234,6 +234,7 @@ fn loading_modules_is_optional() {
     let objects = made_with("chart-modules", "loadModules: false");
     let pod = pod_of(&objects, "DaemonSet", "ballast-csi-node").to_string();
     assert!(!pod.to_lowercase().contains("module") && pod.contains("hostPath"), "{pod}");
+    assert!(!pod.contains(r#""path":"/""#), "only modprobe needs the host's root: {pod}");
 }
 
 #[test]
