@@ -21,6 +21,7 @@
 {{- include "ballast.checksum" . -}}
 {{- include "ballast.snapshotApi" . -}}
 {{- include "ballast.backups" . -}}
+{{- include "ballast.userIds" . -}}
 {{- end -}}
 
 {{- /* Applies `image` and `sidecars`. */ -}}
@@ -156,5 +157,18 @@
 {{- range $pod.volumes }}{{ if eq .name "repositories" }}{{ $_ := set .secret "secretName" $values.backupSecret }}{{ end }}{{ end -}}
 {{- range $pod.containers -}}
 {{- range .env }}{{ if and (eq .name "GROUP_SNAPSHOTS") $values.groupSnapshots }}{{ $_ := set . "value" "true" }}{{ end }}{{ end -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* Not empty if the cluster has OpenShift's security context constraints. */ -}}
+{{- define "ballast.isOpenShift" -}}
+{{ if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}true{{ end }}
+{{- end -}}
+
+{{- /* OpenShift assigns ids from the namespace's range, and refuses a pod that asks for others. */ -}}
+{{- define "ballast.userIds" -}}
+{{- if include "ballast.isOpenShift" .root -}}
+{{- $context := dig "spec" "template" "spec" "securityContext" dict .object -}}
+{{- range list "runAsUser" "runAsGroup" "fsGroup" }}{{ $_ := unset $context . }}{{ end -}}
 {{- end -}}
 {{- end -}}

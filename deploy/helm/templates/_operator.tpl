@@ -38,6 +38,8 @@ level = {{ toJson . }}
 {{- define "ballast.operatorSettings" -}}
 {{- $guard := .Files.Get "files/guard.yaml" | fromYaml -}}
 {{- include "ballast.images" (dict "object" $guard "root" .) -}}
+{{- include "ballast.userIds" (dict "object" $guard "root" .) -}}
+{{- if include "ballast.isOpenShift" . }}{{ $_ := set $guard.spec.template.spec "serviceAccountName" "ballast-guard" }}{{ end -}}
 {{- $storage := dig "pods" "storage" dict .Values.AsMap -}}
 {{- range $key, $value := pick $storage "priorityClassName" }}{{ $_ := set $guard.spec.template.spec $key $value }}{{ end -}}
 {{- $_ := set $guard.metadata "namespace" .Release.Namespace -}}

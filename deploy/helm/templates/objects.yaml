@@ -6,6 +6,12 @@
 {{- if include "ballast.hasOperator" . }}
 {{- $files = append $files "files/operator.yaml" }}
 {{- end }}
+{{- if include "ballast.isOpenShift" . }}
+{{- $files = append $files "files/openshift.yaml" }}
+{{- if include "ballast.hasOperator" . }}
+{{- $files = append $files "files/openshift-guard.yaml" }}
+{{- end }}
+{{- end }}
 {{- if ne (include "ballast.tls" .) "off" }}
 {{- $files = append $files "files/tls.yaml" }}
 {{- end }}

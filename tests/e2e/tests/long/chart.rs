@@ -48,7 +48,10 @@ fn by_name(objects: impl Iterator<Item = Value>) -> Objects {
 }
 
 fn made(scratch: &Scratch, values: &str) -> Objects {
-    let rendered = helm(scratch, values);
+    objects_in(scratch, &helm(scratch, values))
+}
+
+fn objects_in(scratch: &Scratch, rendered: &Output) -> Objects {
     assert!(rendered.status.success(), "{}", String::from_utf8_lossy(&rendered.stderr));
     let file = scratch.file("objects.yaml");
     fs::write(&file, &rendered.stdout).expect("a file can be written");
@@ -470,21 +473,54 @@ fn groups_are_served_only_if_asked_for_and_their_class_waits_for_its_api() {
 }
 
 /// Only Helm's program can be told which APIs a cluster has.
+fn helm_template(arguments: &[&str]) -> Output {
+    let helm = scratch::root().with_file_name("kubernetes").join("bin/helm");
+    assert!(helm.exists(), "{helm:?} is missing: `scripts/test.sh sources` installs it");
+    let chart = repository().join("deploy/helm").display().to_string();
+    let words = ["template", "ballast", &chart, "--set=disks={/x}"];
+    output(&helm.display().to_string(), &[&words[..], arguments].concat())
+}
+
+#[test]
+fn openshift_assigns_the_ids_and_each_account_may_use_its_constraint() {
+    let scratch = Scratch::new("chart-openshift");
+    let values = "--set=snapshots=with-api,backupSecret=far-away";
+    let rendered = helm_template(&[values, "--api-versions=security.openshift.io/v1"]);
+    let objects = objects_in(&scratch, &rendered);
+    let all = String::from_utf8_lossy(&rendered.stdout);
+    for field in ["runAsUser", "runAsGroup", "fsGroup:"] {
+        assert!(!all.contains(field), "{field}");
+    }
+    let guard = text(&find(&objects, "ConfigMap", "ballast")["data"]["guard"]);
+    let guard: Value = serde_json::from_str(&guard).expect("JSON");
+    for (pod, role, constraint) in [
+        (pod_of(&objects, "DaemonSet", "ballastd"), "ballast-privileged", "privileged"),
+        (pod_of(&objects, "DaemonSet", "ballast-csi-node"), "ballast-privileged", "privileged"),
+        (&guard["spec"]["template"]["spec"], "ballast-guard", "hostnetwork-v2"),
+    ] {
+        let account = text(&pod["serviceAccountName"]);
+        assert!(objects.contains_key(&("ServiceAccount".to_owned(), account.clone())));
+        let binding = find(&objects, "RoleBinding", role);
+        let subjects = binding["subjects"].as_array().expect("a list");
+        assert!(subjects.iter().any(|subject| subject["name"] == account), "{binding}");
+        assert_eq!(binding["roleRef"]["name"], role);
+        assert_eq!(find(&objects, "Role", role)["rules"][0]["resourceNames"], json!([constraint]));
+    }
+    let elsewhere = String::from_utf8_lossy_owned(helm_template(&[values]).stdout);
+    assert!(elsewhere.contains("runAsUser") && !elsewhere.contains("openshift"));
+}
+
 #[test]
 fn groups_are_refused_where_their_api_is_missing() {
     const SNAPSHOTS: &str = "--api-versions=snapshot.storage.k8s.io/v1";
     const GROUPS: &str = "--api-versions=groupsnapshot.storage.k8s.io/v1";
-    let helm = scratch::root().with_file_name("kubernetes").join("bin/helm");
-    assert!(helm.exists(), "{helm:?} is missing: `scripts/test.sh sources` installs it");
-    let chart = repository().join("deploy/helm").display().to_string();
     for (values, apis, is_refused) in [
         ("snapshots=true,groupSnapshots=true", &[SNAPSHOTS][..], true),
         ("snapshots=true,groupSnapshots=true", &[SNAPSHOTS, GROUPS], false),
         ("snapshots=with-api,groupSnapshots=true", &[SNAPSHOTS], false),
         ("snapshots=true", &[SNAPSHOTS], false),
     ] {
-        let words = ["template", "ballast", &chart, "--set=disks={/x}", "--set", values];
-        let rendered = output(&helm.display().to_string(), &[&words, apis].concat());
+        let rendered = helm_template(&[&["--set", values][..], apis].concat());
         let message = String::from_utf8_lossy(&rendered.stderr);
         let found = (!rendered.status.success(), message.contains("lacks the API groupsnapshot"));
         assert_eq!(found, (is_refused, is_refused), "{values} {apis:?}: {message}");
