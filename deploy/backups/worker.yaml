@@ -1,5 +1,13 @@
 # The worker that does the cluster's backup jobs. It is the only pod with the store's credentials and
 # the repository's key, and asks nothing of Kubernetes.
+# The account has no permissions in Kubernetes. A cloud can give it a role in place of fixed keys.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: ballast-backup
+  namespace: ballast-system
+automountServiceAccountToken: false
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -18,6 +26,7 @@ spec:
       labels: {app.kubernetes.io/name: ballast-backup}
     spec:
       nodeSelector: {kubernetes.io/os: linux}
+      serviceAccountName: ballast-backup
       automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true

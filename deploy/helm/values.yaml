@@ -74,6 +74,10 @@ groupSnapshots: false
 # runs a worker for backups and restores (docs/guide/kubernetes-backups.md).
 backupSecret: ""
 
+# Annotations of the worker's service account, ballast-backup, such as eks.amazonaws.com/role-arn.
+# With a role, the Secret needs no credentials. A change restarts the worker.
+backupServiceAccount: {annotations: {}}
+
 # Replaces all resources of the ballastd container. The default is 1 CPU and 3Gi of memory, plus
 # 768Mi for each entry of `disks` after the first. If you add pools in another way, add 768Mi for
 # each yourself (docs/guide/sizing.md). To change only one resource, use pods.storage.resources.

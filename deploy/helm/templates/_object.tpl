@@ -21,6 +21,7 @@
 {{- include "ballast.checksum" . -}}
 {{- include "ballast.snapshotApi" . -}}
 {{- include "ballast.backups" . -}}
+{{- include "ballast.backupAccount" . -}}
 {{- include "ballast.userIds" . -}}
 {{- end -}}
 
@@ -157,6 +158,19 @@
 {{- range $pod.volumes }}{{ if eq .name "repositories" }}{{ $_ := set .secret "secretName" $values.backupSecret }}{{ end }}{{ end -}}
 {{- range $pod.containers -}}
 {{- range .env }}{{ if and (eq .name "GROUP_SNAPSHOTS") $values.groupSnapshots }}{{ $_ := set . "value" "true" }}{{ end }}{{ end -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* Applies `backupServiceAccount`. */ -}}
+{{- define "ballast.backupAccount" -}}
+{{- $annotations := dig "backupServiceAccount" "annotations" dict .root.Values.AsMap -}}
+{{- if and $annotations (eq .object.metadata.name "ballast-backup") -}}
+{{- if eq .object.kind "ServiceAccount" -}}
+{{- $_ := set .object.metadata "annotations" $annotations -}}
+{{- else -}}
+{{- /* A pod gets its role only when it is created. */ -}}
+{{- $_ := mergeOverwrite .object.spec.template.metadata (dict "annotations" (dict "ballast.storage/account" (toJson $annotations | sha256sum))) -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}
 

@@ -458,6 +458,21 @@ fn only_the_worker_gets_the_repositories_and_its_certificate_is_its_own() {
 }
 
 #[test]
+fn the_worker_has_an_account_of_its_own_and_restarts_with_a_new_role() {
+    let [old, new] = ["old", "new"].map(|role| {
+        let account = json!({"annotations": {"eks.amazonaws.com/role-arn": role}});
+        made_with("chart-role", &format!("backupSecret: far-away\nbackupServiceAccount: {account}"))
+    });
+    let name = "ballast-backup";
+    assert_eq!(pod_of(&new, "Deployment", name)["serviceAccountName"], name);
+    let annotations = &find(&new, "ServiceAccount", name)["metadata"]["annotations"];
+    assert_eq!(*annotations, json!({"eks.amazonaws.com/role-arn": "new"}));
+    let changed = old.keys().filter(|key| old[*key] != new[*key]);
+    let changed = Vec::from_iter(changed.map(|(kind, name)| format!("{kind}/{name}")));
+    assert_eq!(changed, ["Deployment/ballast-backup", "ServiceAccount/ballast-backup"]);
+}
+
+#[test]
 fn groups_are_served_only_if_asked_for_and_their_class_waits_for_its_api() {
     for (values, gate, class) in [
         ("snapshots: with-api", "false", None),
