@@ -50,6 +50,23 @@ settings:
   # [tls], only `plain_hosts` and `hosts` are allowed.
   tables: ""
 
+# A Vault that decrypts the key files in the Secret ballast-keys (docs/reference/chart.md#vault).
+# The storage pods log in with their service account, ballastd. Set `address`, `key` and `role`.
+vault:
+  # Such as https://vault.example.com:8200.
+  address: ""
+  # The transit engine's key, and the engine's mount path. An empty path means transit.
+  key: ""
+  mount: ""
+  # The Kubernetes auth method's role, and the method's mount path. An empty path means kubernetes.
+  role: ""
+  authMount: ""
+  # The audience of the pods' token, which the role must name too. Empty means vault.
+  audience: ""
+  # The name of a Secret or a ConfigMap with the CA of Vault's certificate, and the CA's key in that
+  # object. An empty key means ca.crt. Without a name, the image's public CAs apply.
+  ca: {secret: "", configMap: "", key: ""}
+
 # The image with all of Ballast's binaries, built from deploy/Containerfile. The tag defaults to the
 # chart's appVersion. To pin a digest, append it to the tag: 0.3.0@sha256:...
 image: {name: registry.example/ballast, tag: "", pullSecrets: []}

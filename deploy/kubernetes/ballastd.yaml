@@ -4,7 +4,8 @@ kind: ServiceAccount
 metadata:
   name: ballastd
   namespace: ballast-system
-# ballastd does not use Kubernetes' API. Only the chart's sidecar for certificates gets a token.
+# ballastd does not use Kubernetes' API. Only the chart's sidecar for certificates gets a token for
+# that API.
 automountServiceAccountToken: false
 ---
 apiVersion: apps/v1

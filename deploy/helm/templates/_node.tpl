@@ -32,6 +32,9 @@ nvme = "{{ $host }}:4420"
 {{- end }}
 grpc = "{{ $host }}:7431"
 metrics = "{{ include "ballast.host" (dict "address" (.values.metrics | default $listen)) }}:7432"
+{{- with include "ballast.vaultTable" .values }}
+{{ . }}
+{{- end }}
 
 [log]
 format = "json"

@@ -11,6 +11,7 @@
 {{- include "ballast.images" . -}}
 {{- if and (eq $object.kind "DaemonSet") (eq $object.metadata.name "ballastd") -}}
 {{- include "ballast.storage" . -}}
+{{- include "ballast.vaultFiles" . -}}
 {{- end -}}
 {{- if include "ballast.hasOperator" .root }}{{ include "ballast.operatorFiles" . }}{{ end -}}
 {{- include "ballast.modules" . -}}

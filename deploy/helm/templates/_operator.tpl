@@ -21,6 +21,7 @@ format = true
 [listen]
 metrics = "{{ include "ballast.host" (dict "address" .) }}:7432"
 {{- end }}
+{{- include "ballast.vaultTable" .Values }}
 [log]
 format = "json"
 {{- with .Values.logLevel }}

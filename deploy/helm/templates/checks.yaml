@@ -19,6 +19,18 @@
 {{- if and .Values.groupSnapshots $lacksGroups (ne (toString .Values.snapshots) "with-api") }}
 {{- fail "groupSnapshots: the cluster lacks the API groupsnapshot.storage.k8s.io/v1. Install this API first (docs/guide/kubernetes-backups.md)" }}
 {{- end }}
+{{- with $vault := .Values.vault }}
+{{- $ca := $vault.ca | default dict }}
+{{- if and (or .address .key .role .mount .authMount .audience $ca.secret $ca.configMap) (not (and .address .key .role)) }}
+{{- fail "vault: address, key and role go together, so set all three (docs/reference/chart.md#vault)" }}
+{{- end }}
+{{- if and $ca.secret $ca.configMap }}
+{{- fail "vault.ca: give either secret or configMap" }}
+{{- end }}
+{{- if and .address (regexMatch "(?m)^\\s*\\[keys\\.vault\\]" $.Values.settings.tables) }}
+{{- fail "settings.tables: the value `vault` generates [keys.vault], so remove this table" }}
+{{- end }}
+{{- end }}
 {{- range $key := list "id" "name" "address" }}
 {{- $seen := list }}
 {{- range $.Values.nodes }}

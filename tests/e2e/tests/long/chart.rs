@@ -31,6 +31,9 @@ resources: {limits: {memory: 4Gi}}
 defaultStorageClass: ballast
 ";
 
+/// The values that Vault needs, in a table that a test can continue.
+const VAULT: &str = "vault:\n  address: https://vault.invalid\n  key: disks\n  role: nodes\n";
+
 fn helm(scratch: &Scratch, values: &str) -> Output {
     static BUILT: OnceLock<String> = OnceLock::new();
     let program = BUILT.get_or_init(|| build_alone("./chart", "chart"));
@@ -414,6 +417,71 @@ fn the_operator_gets_a_file_that_ballastd_reads_and_pods_get_the_operators() {
     let kept =
         definitions.map(|it| it["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep");
     assert_eq!(Vec::from_iter(kept), [true; 6]);
+}
+
+#[test]
+fn storage_pods_get_the_files_that_their_table_for_vault_names() {
+    let scratch = Scratch::new("chart-vault");
+    let ballastd = scratch::program("ballastd").display().to_string();
+    let joining = "cluster = '0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21'\nname = 'a'\ninsecure = true\njoin = ['127.0.0.1:1']";
+    for (values, kind, own, entry) in [
+        (ANOTHER, "secret", "", "node-a.toml"),
+        ("directory: /srv/pools\nsize: 100Gi", "configMap", joining, "shared"),
+    ] {
+        let more = format!("  mount: engine\n  authMount: prod\n  ca: {{{kind}: trusted}}");
+        let objects = made(&scratch, &format!("{values}\n{VAULT}{more}"));
+        let config = text(&find(&objects, "ConfigMap", "ballast")["data"][entry]);
+        let table = r#"
+[keys.vault]
+address = "https://vault.invalid"
+key = "disks"
+mount = "engine"
+role = "nodes"
+auth_mount = "prod"
+jwt_file = "/etc/ballast-vault/token"
+ca = "/etc/ballast-vault/ca.pem"
+"#;
+        assert!(config.contains(table), "{config}");
+        let file = scratch.file("node.toml");
+        fs::write(&file, format!("{own}\n{config}")).expect("a file can be written");
+        let said = output(&ballastd, &["format", "--config", &file]);
+        assert_eq!(said.status.code(), Some(1), "only the pools are missing: {said:?}");
+
+        let pod = pod_of(&objects, "DaemonSet", "ballastd");
+        let of_vault = |list: &Value| {
+            let mut entries = list.as_array().expect("a list").iter();
+            entries.find(|entry| entry["name"] == "vault").expect("it is there").clone()
+        };
+        let mount = of_vault(&pod["containers"][0]["volumeMounts"]);
+        assert_eq!(mount["mountPath"], "/etc/ballast-vault");
+        let volume = of_vault(&pod["volumes"]);
+        let sources = &volume["projected"]["sources"];
+        assert_eq!(
+            sources[0]["serviceAccountToken"],
+            json!({"audience": "vault", "path": "token"})
+        );
+        let items = json!([{"key": "ca.crt", "path": "ca.pem"}]);
+        assert_eq!(sources[1][kind], json!({"name": "trusted", "items": items, "optional": true}));
+    }
+}
+
+#[test]
+fn incomplete_values_for_vault_are_refused_and_none_are_needed() {
+    let scratch = Scratch::new("chart-vault-refused");
+    for (values, reason) in [
+        (VAULT.replace("role: nodes", ""), "set all three"),
+        ("vault: {ca: {secret: trusted}}".to_owned(), "set all three"),
+        (VAULT.replace("https://", ""), "'/vault/address'"),
+        (format!("{VAULT}  ca: {{secret: a, configMap: b}}"), "either secret or configMap"),
+        (format!("{VAULT}settings: {{tables: '[keys.vault]'}}"), "remove this table"),
+    ] {
+        let refused = helm(&scratch, &format!("disks: [/x]\n{values}"));
+        let message = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && message.contains(reason), "{reason}: {message}");
+    }
+    // As after `--reuse-values` from a chart without the value.
+    let objects = made(&scratch, "disks: [/x]\nvault: null");
+    assert!(objects.values().all(|object| !object.to_string().contains("vault")));
 }
 
 #[test]
