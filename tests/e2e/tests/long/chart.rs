@@ -423,11 +423,9 @@ fn the_operator_gets_a_file_that_ballastd_reads_and_pods_get_the_operators() {
 fn storage_pods_get_the_files_that_their_table_for_vault_names() {
     let scratch = Scratch::new("chart-vault");
     let ballastd = scratch::program("ballastd").display().to_string();
-    let joining = "cluster = '0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21'\nname = 'a'\ninsecure = true\njoin = ['127.0.0.1:1']";
-    for (values, kind, own, entry) in [
-        (ANOTHER, "secret", "", "node-a.toml"),
-        ("directory: /srv/pools\nsize: 100Gi", "configMap", joining, "shared"),
-    ] {
+    for (values, kind, entry) in
+        [(ANOTHER, "secret", "node-a.toml"), ("disks: [/x]", "configMap", "shared")]
+    {
         let more = format!("  mount: engine\n  authMount: prod\n  ca: {{{kind}: trusted}}");
         let objects = made(&scratch, &format!("{values}\n{VAULT}{more}"));
         let config = text(&find(&objects, "ConfigMap", "ballast")["data"][entry]);
@@ -442,10 +440,13 @@ jwt_file = "/etc/ballast-vault/token"
 ca = "/etc/ballast-vault/ca.pem"
 "#;
         assert!(config.contains(table), "{config}");
-        let file = scratch.file("node.toml");
-        fs::write(&file, format!("{own}\n{config}")).expect("a file can be written");
-        let said = output(&ballastd, &["format", "--config", &file]);
-        assert_eq!(said.status.code(), Some(1), "only the pools are missing: {said:?}");
+        // Only a listed node's file is complete.
+        if entry != "shared" {
+            let file = scratch.file(entry);
+            fs::write(&file, &config).expect("a file can be written");
+            let said = output(&ballastd, &["format", "--config", &file]);
+            assert_eq!(said.status.code(), Some(1), "only the disks are missing: {said:?}");
+        }
 
         let pod = pod_of(&objects, "DaemonSet", "ballastd");
         let of_vault = |list: &Value| {
