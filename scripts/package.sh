@@ -59,6 +59,8 @@ for program in "${programs[@]}"; do
 done
 install -m 755 deploy/package/kubectl-ballast "$root/usr/bin/"
 install -m 644 deploy/package/ballastd.service "$root/usr/lib/systemd/system/"
+needrestart=/etc/needrestart/conf.d/ballast.conf
+install -D -m 644 deploy/package/needrestart.conf "$root$needrestart"
 install -m 644 deploy/package/ballastd.toml LICENSE deploy/prometheus/ballast-{alerts,docs}.yaml \
     deploy/grafana/*.json "$share/doc/ballast/"
 "$from/ballastctl" completions bash >"$share/bash-completion/completions/ballastctl"
@@ -66,7 +68,7 @@ install -m 644 deploy/package/ballastd.toml LICENSE deploy/prometheus/ballast-{a
 "$from/ballastctl" completions fish >"$share/fish/vendor_completions.d/ballastctl.fish"
 
 tarball=$out/ballast-$version-$machine.tar.gz
-tar -C "$root" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -cf - usr |
+tar -C "$root" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -cf - etc usr |
     gzip -9n >"$tarball"
 echo "$tarball"
 
@@ -89,6 +91,7 @@ Description: replicated block storage
  and backups (ballast-backup).
  Volumes are kept on several nodes by Raft, and served to hosts over NBD.
 CONTROL
+echo "$needrestart" >"$root/DEBIAN/conffiles"
 cat >"$root/DEBIAN/postinst" <<'SCRIPT'
 #!/bin/sh
 # A node goes on with the program that it runs until it is restarted: one node after the other, by hand.

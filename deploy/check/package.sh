@@ -195,7 +195,7 @@ try_deb() {
     inside test ! -e "/proc/$node" || fail "the node outlives its package"
     unit_is LoadState not-found || fail "systemd still has the unit"
     inside dpkg --purge ballast
-    [[ -z $(find "$root"/{usr,etc/systemd} -name '*ballast*') ]] || fail "files of the package stay"
+    [[ -z $(find "$root"/{usr,etc} -path "$root/etc/ballast" -prune -o -name '*ballast*' -print) ]] || fail "files of the package stay"
     [[ -s $root/pool && -s $root$config ]] || fail "pool or configuration went with the package"
 }
 

@@ -98,6 +98,19 @@ fn a_node_runs_from_the_package_alone() {
     assert!(unit.expect("a unit").contains(&format!("run --config {CONFIG}")));
     let completions = format!("{root}/usr/share/bash-completion/completions/ballastctl");
     run("bash", &["-c", &format!("source {completions} && complete -p ballastctl")]);
+    assert_needrestart_spares_the_units(&root);
+}
+
+/// needrestart's configuration is Perl, and maps patterns of units to whether they are restarted.
+fn assert_needrestart_spares_the_units(root: &str) {
+    let script = r#"do shift; die $@ if $@; my $rules = $nrconf{override_rc};
+        for my $unit (@ARGV) {
+            print "$unit\n" if grep { $unit =~ $_ && !$rules->{$_} } keys %$rules;
+        }"#;
+    let file = format!("{root}/etc/needrestart/conf.d/ballast.conf");
+    let units = ["ballastd.service", "ballast-mount-db.service", "ssh.service"];
+    let spared = run("perl", &[&["-e", script, &file][..], &units].concat());
+    assert_eq!(Vec::from_iter(spared.lines()), units[..2]);
 }
 
 #[test]
