@@ -31,6 +31,7 @@ mod settings;
 mod shard;
 mod shell;
 mod size;
+mod status;
 mod tls;
 mod vault;
 mod wipe;

@@ -6,10 +6,11 @@
 
 use std::fmt::Write;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ballast_block::attributes::Limits;
 use ballast_block::{GroupId, NodeId, ShardId};
+use ballast_control::Server;
 use ballast_env::linux::CountingAllocator;
 use ballast_node::admin::load::{self, BUCKET_BOUNDS_US, CommandsV1, VolumeLoadV1};
 use ballast_node::cluster::health::Provisioning;
@@ -29,6 +30,7 @@ use metrics_util::MetricKindMask;
 use crate::process::{Usage, wall_ms};
 use crate::settings::Settings;
 use crate::shard::{Condition, Shard};
+use crate::status::{LastStatus, Summary, Tally};
 
 /// Bucket bounds of latency histograms, in seconds: doubling from one disk write up to a failover,
 /// then on to the hosts' timeouts.
@@ -49,6 +51,8 @@ const COMMANDS: &str = "ballast_volume_command_seconds";
 const TURNS: &str = "ballast_volume_turn_wait_seconds_total";
 const LIMIT: &str = "ballast_volume_limit";
 const THROTTLED: &str = "ballast_volume_throttled_seconds_total";
+const REASONS: &str = "ballast_status_reasons";
+const LASTED: &str = "ballast_status_reason_seconds";
 
 /// All metrics of the process. Clones share them.
 #[derive(Clone)]
@@ -56,6 +60,7 @@ pub struct Metrics {
     handle: PrometheusHandle,
     recorder: Arc<PrometheusRecorder>,
     cluster: String,
+    status: LastStatus,
 }
 
 impl Metrics {
@@ -70,7 +75,8 @@ impl Metrics {
         assert!(metrics::set_global_recorder(recorder.clone()).is_ok(), "installed once");
         ballast_node::admin::describe_metrics();
         describe();
-        Self { handle, recorder, cluster: settings.first().cluster.to_string() }
+        let cluster = settings.first().cluster.to_string();
+        Self { handle, recorder, cluster, status: LastStatus::default() }
     }
 
     pub fn of_shard(&self, shard: ShardId) -> ShardRecorder {
@@ -87,6 +93,11 @@ impl Metrics {
                 handle.run_upkeep();
             }
         });
+    }
+
+    /// Keeps the reasons of the status up to date from now on.
+    pub fn follow_status(&self, server: Server) {
+        tokio::spawn(self.status.clone().follow(server));
     }
 
     /// `node` is read after the shards have answered: a node that joins gets its id meanwhile.
@@ -106,6 +117,7 @@ impl Metrics {
         collect_security(security);
         let mut page = self.handle.render();
         page.push_str(&volume_times(&Vec::from_iter(times.into_iter().flatten())));
+        page.push_str(&status_reasons(&self.status.summary(Instant::now())));
         page.push_str(&usage(&Usage::now()));
         page
     }
@@ -229,6 +241,22 @@ fn usage(usage: &Usage) -> String {
     text
 }
 
+/// Written out here, because the library would keep an ended reason until its series is stale.
+fn status_reasons(summary: &Summary) -> String {
+    let [mut counts, mut times] = <[String; 2]>::default();
+    for ((code, severity), Tally { count, lasted_seconds }) in summary {
+        // A code has nothing to escape.
+        let labels = format!("reason=\"{code}\",severity=\"{severity}\"");
+        let _ = writeln!(counts, "{REASONS}{{{labels}}} {count}");
+        let _ = writeln!(times, "{LASTED}{{{labels}}} {lasted_seconds}");
+    }
+    let families = [
+        (REASONS, "Reasons and notes in this node's answer to ballastctl status.", counts),
+        (LASTED, "How long the oldest such reason had lasted at the last poll.", times),
+    ];
+    families.map(|(name, help, lines)| family(name, "gauge", help, &lines)).concat()
+}
+
 /// A volume's counters on one shard.
 struct Series {
     labels: String,
@@ -313,4 +341,24 @@ fn histogram(labels: &str, counts: &CommandsV1) -> String {
 
 fn seconds(micros: u64) -> f64 {
     micros as f64 / 1e6
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_reason_has_a_count_and_a_duration_and_no_reason_has_no_series() {
+        assert_eq!(status_reasons(&Summary::new()), "");
+        let tally = Tally { count: 2, lasted_seconds: 90 };
+        let page = status_reasons(&Summary::from([(("node-down".to_owned(), "degraded"), tally)]));
+        let lines = page.lines().filter(|line| !line.is_empty() && !line.starts_with("# HELP"));
+        let wanted = [
+            "# TYPE ballast_status_reasons gauge",
+            "ballast_status_reasons{reason=\"node-down\",severity=\"degraded\"} 2",
+            "# TYPE ballast_status_reason_seconds gauge",
+            "ballast_status_reason_seconds{reason=\"node-down\",severity=\"degraded\"} 90",
+        ];
+        assert_eq!(Vec::from_iter(lines), wanted);
+    }
 }

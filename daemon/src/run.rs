@@ -152,6 +152,7 @@ async fn run_node(settings: Settings, shares: Shares, metrics: Metrics) -> Resul
     };
     let server = ballast_control::server(daemon.clone(), security.clone());
     daemon.metrics.keep_up();
+    daemon.metrics.follow_status(server.clone());
     if let Some(listener) = http {
         tokio::spawn(http::serve(listener, daemon.clone(), server.clone()));
     }

@@ -249,6 +249,22 @@ fn alert_rules_are_valid_and_name_documented_metrics() {
     }
 }
 
+/// An alert's `remedy_url` ends with the reason's code.
+#[test]
+fn each_code_in_a_heading_of_the_troubleshooting_guide_is_an_anchor() {
+    let guide = include_str!("../../docs/guide/trouble.md");
+    let is_code = |text: &&str| text.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
+    let headings = guide.lines().filter(|line| line.starts_with("### `"));
+    let quoted = headings.flat_map(|heading| heading.split('`').skip(1).step_by(2));
+    let codes = Vec::from_iter(quoted.filter(is_code));
+    assert!(codes.contains(&"key-missing"), "{codes:?}");
+    for code in codes {
+        let (heading, anchor) = (format!("### `{code}`\n"), format!("<a id=\"{code}\"></a>"));
+        let found = guide.matches(&heading).count() + guide.matches(&anchor).count();
+        assert_eq!(found, 1, "{code} needs a heading of its own, or else {anchor}");
+    }
+}
+
 #[test]
 fn a_printed_command_can_be_pasted_whatever_the_folder_is_called() {
     let scratch = Scratch::new("dev-quoted");

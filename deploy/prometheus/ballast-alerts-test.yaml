@@ -1,7 +1,7 @@
 # What each rule must say, and when it must be silent: `promtool test rules`, run by the daemon's
 # tests.
 rule_files: [ballast-docs.yaml, ballast-alerts.yaml]
-group_eval_order: [ballast-docs, ballast]
+group_eval_order: [ballast-docs, ballast, ballast-records]
 evaluation_interval: 1m
 tests:
   - name: the whole cluster is gone, and another one is well
@@ -97,13 +97,23 @@ tests:
       - {eval_time: 31m, alertname: BallastVolumeGone}
       - eval_time: 25m
         alertname: BallastVolumeGone
-        exp_alerts:
+        exp_alerts: &volume-gone
           - exp_labels: {severity: critical, job: a, volume: db}
             exp_annotations:
               summary: "No replica of volume db is running, so I/O is stalled"
               description: "Every node or pool with a replica of the volume is down. Find the nodes with `ballastctl volume show`, and start them."
               runbook: "docs/guide/trouble.md#volume-unavailable-ballastvolumegone"
               runbook_url: "https://git.example/ballast/docs/guide/trouble.md#volume-unavailable-ballastvolumegone"
+  - name: the only copy of a volume stays away, and is forgotten after a day
+    interval: 1m
+    input_series:
+      - {series: 'ballast_node_ready{job="a", instance="n1", shard="0"}', values: '1x10 stale'}
+      - {series: 'ballast_node_ready{job="a", instance="n2", shard="0"}', values: '1x1460'}
+      - {series: 'ballast_raft_leader{job="a", instance="n1", shard="0", volume="db"}', values: '1x10 stale'}
+    alert_rule_test:
+      - {eval_time: 13m, alertname: BallastVolumeGone, exp_alerts: *volume-gone}
+      - {eval_time: 24h5m, alertname: BallastVolumeGone, exp_alerts: *volume-gone}
+      - {eval_time: 24h15m, alertname: BallastVolumeGone}
   - name: a pool is full for a while
     interval: 1m
     input_series:
@@ -529,3 +539,187 @@ tests:
               description: "To raise the limit, give the volume's claim another VolumeAttributesClass, or use `ballastctl volume set`."
               runbook: "docs/guide/trouble.md#ballastvolumethrottled"
               runbook_url: "https://git.example/ballast/docs/guide/trouble.md#ballastvolumethrottled"
+  - name: a key is missing while the leader changes and a node restarts
+    interval: 1m
+    input_series:
+      - {series: 'ballast_status_reasons{job="a", instance="n1", reason="key-missing", severity="degraded"}', values: '1x9 stale _ 1x13 stale'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n1", reason="key-missing", severity="degraded"}', values: '0+60x9 stale _ 0+60x13 stale'}
+      - {series: 'ballast_status_reasons{job="a", instance="n2", reason="key-missing", severity="degraded"}', values: '1x25 stale'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n2", reason="key-missing", severity="degraded"}', values: '0+60x25 stale'}
+      - {series: 'ballast_status_reasons{job="a", instance="n2", reason="nodes-open", severity="open"}', values: '1x30'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n2", reason="nodes-open", severity="open"}', values: '0+60x30'}
+      - {series: 'ballast_status_reasons{job="a", instance="n2", reason="plain-text", severity="ok"}', values: '1x30'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n2", reason="plain-text", severity="ok"}', values: '0+60x30'}
+      - {series: 'ballast_raft_leader{job="a", instance="n1", shard="0", volume="(cluster group)"}', values: '1x9 stale _ 0x7 1x10'}
+      - {series: 'ballast_raft_leader{job="a", instance="n2", shard="0", volume="(cluster group)"}', values: '0x10 1x8 0x10'}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: BallastClusterDegraded}
+      - eval_time: 16m
+        alertname: BallastClusterDegraded
+        exp_alerts: &key-missing
+          - exp_labels: {severity: warning, job: a, reason: key-missing}
+            exp_annotations:
+              summary: "The status of a is degraded: key-missing (currently 1)"
+              description: "Run `ballastctl status`, which names what is affected and the remedy. If the reason is not listed, ask the nodes that export it in ballast_status_reasons."
+              runbook: "docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+              remedy_url: "https://git.example/ballast/docs/guide/trouble.md#key-missing"
+      - {eval_time: 21m, alertname: BallastClusterDegraded, exp_alerts: *key-missing}
+      - {eval_time: 21m, alertname: BallastClusterUnavailable}
+      - {eval_time: 21m, alertname: BallastCertificateNotRenewed}
+      - {eval_time: 26m, alertname: BallastClusterDegraded}
+  - name: every node reports unavailable volumes, and only one knows of its ended shard
+    interval: 1m
+    input_series:
+      - {series: 'ballast_status_reasons{job="a", instance="n1", reason="volume-unavailable", severity="unavailable"}', values: '3x20 stale'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n1", reason="volume-unavailable", severity="unavailable"}', values: '0+60x20 stale'}
+      - {series: 'ballast_status_reasons{job="a", instance="n2", reason="volume-unavailable", severity="unavailable"}', values: '3x20 stale'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n2", reason="volume-unavailable", severity="unavailable"}', values: '0+60x20 stale'}
+      - {series: 'ballast_status_reasons{job="a", instance="n2", reason="shard-ended", severity="degraded"}', values: '1x20'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n2", reason="shard-ended", severity="degraded"}', values: '0+60x20'}
+      - {series: 'ballast_raft_leader{job="a", instance="n1", shard="0", volume="(cluster group)"}', values: '1x25'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: BallastClusterUnavailable}
+      - eval_time: 2m
+        alertname: BallastClusterUnavailable
+        exp_alerts:
+          - exp_labels: {severity: critical, job: a, reason: volume-unavailable}
+            exp_annotations:
+              summary: "The status of a is unavailable: volume-unavailable (currently 3)"
+              description: "Run `ballastctl status`, which names what is affected and the remedy. If the reason is not listed, ask the nodes that export it in ballast_status_reasons."
+              runbook: "docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+              remedy_url: "https://git.example/ballast/docs/guide/trouble.md#volume-unavailable"
+      - eval_time: 16m
+        alertname: BallastClusterDegraded
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, reason: shard-ended}
+            exp_annotations:
+              summary: "The status of a is degraded: shard-ended (currently 1)"
+              description: "Run `ballastctl status`, which names what is affected and the remedy. If the reason is not listed, ask the nodes that export it in ballast_status_reasons."
+              runbook: "docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+              remedy_url: "https://git.example/ballast/docs/guide/trouble.md#shard-ended"
+      - {eval_time: 21m, alertname: BallastClusterUnavailable}
+  - name: a node is cut off and another is rejected, in a cluster that holds one election
+    interval: 1m
+    input_series:
+      - {series: 'ballast_status_reasons{job="a", instance="n2", reason="no-quorum", severity="unavailable"}', values: '1x25'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n2", reason="no-quorum", severity="unavailable"}', values: '0+60x25'}
+      - {series: 'ballast_status_reasons{job="a", instance="n2", reason="volume-unavailable", severity="unavailable"}', values: '9x25'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n2", reason="volume-unavailable", severity="unavailable"}', values: '0+60x25'}
+      - {series: 'ballast_status_reasons{job="a", instance="n2", reason="node-down", severity="degraded"}', values: '4x25'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n2", reason="node-down", severity="degraded"}', values: '0+60x25'}
+      - {series: 'ballast_status_reasons{job="a", instance="n3", reason="node-refused", severity="unavailable"}', values: '1x25'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n3", reason="node-refused", severity="unavailable"}', values: '0+60x25'}
+      - {series: 'ballast_raft_leader{job="a", instance="n1", shard="0", volume="(cluster group)"}', values: '1x19 0 1x4'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: BallastClusterUnavailable}
+      - {eval_time: 21m, alertname: BallastClusterUnavailable}
+      - {eval_time: 22m, alertname: BallastClusterUnavailable}
+      - eval_time: 16m
+        alertname: BallastClusterDegraded
+        exp_alerts: &excluded
+          - exp_labels: {severity: warning, job: a, reason: no-quorum}
+            exp_annotations:
+              summary: "The status of a is degraded: no-quorum (currently 1)"
+              description: "Run `ballastctl status`, which names what is affected and the remedy. If the reason is not listed, ask the nodes that export it in ballast_status_reasons."
+              runbook: "docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+              remedy_url: "https://git.example/ballast/docs/guide/trouble.md#no-quorum"
+          - exp_labels: {severity: warning, job: a, reason: node-refused}
+            exp_annotations:
+              summary: "The status of a is degraded: node-refused (currently 1)"
+              description: "Run `ballastctl status`, which names what is affected and the remedy. If the reason is not listed, ask the nodes that export it in ballast_status_reasons."
+              runbook: "docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+              remedy_url: "https://git.example/ballast/docs/guide/trouble.md#node-refused"
+      - {eval_time: 21m, alertname: BallastClusterDegraded, exp_alerts: *excluded}
+  - name: the quorum is lost, and another cluster has one
+    interval: 1m
+    input_series:
+      - {series: 'ballast_status_reasons{job="a", instance="n1", reason="no-quorum", severity="unavailable"}', values: '_x5 1x10'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n1", reason="no-quorum", severity="unavailable"}', values: '_x5 0+60x10'}
+      - {series: 'ballast_raft_leader{job="a", instance="n1", shard="0", volume="(cluster group)"}', values: '1x4 0x10'}
+      - {series: 'ballast_raft_leader{job="b", instance="n9", shard="0", volume="(cluster group)"}', values: '1x15'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: BallastClusterUnavailable}
+      - eval_time: 9m
+        alertname: BallastClusterUnavailable
+        exp_alerts:
+          - exp_labels: {severity: critical, job: a, reason: no-quorum}
+            exp_annotations:
+              summary: "The status of a is unavailable: no-quorum (currently 1)"
+              description: "Run `ballastctl status`, which names what is affected and the remedy. If the reason is not listed, ask the nodes that export it in ballast_status_reasons."
+              runbook: "docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+              remedy_url: "https://git.example/ballast/docs/guide/trouble.md#no-quorum"
+  - name: a rolling update has a node down and a volume in an election at every poll
+    interval: 1m
+    input_series:
+      - {series: 'ballast_status_reasons{job="a", instance="n1", reason="node-down", severity="degraded"}', values: '1x40'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n1", reason="node-down", severity="degraded"}', values: '110x40'}
+      - {series: 'ballast_status_reasons{job="a", instance="n1", reason="volume-degraded", severity="degraded"}', values: '300x40'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n1", reason="volume-degraded", severity="degraded"}', values: '220x40'}
+      - {series: 'ballast_status_reasons{job="a", instance="n1", reason="volume-unavailable", severity="unavailable"}', values: '1x40'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n1", reason="volume-unavailable", severity="unavailable"}', values: '0x40'}
+      - {series: 'ballast_raft_leader{job="a", instance="n1", shard="0", volume="(cluster group)"}', values: '1x40'}
+    alert_rule_test:
+      - {eval_time: 40m, alertname: BallastClusterDegraded}
+      - {eval_time: 40m, alertname: BallastClusterUnavailable}
+  - name: maintenance hides only a node's absence, and the node stays down after it
+    interval: 1m
+    input_series:
+      - {series: 'ballast_status_reasons{job="a", instance="n1", reason="node-down", severity="degraded"}', values: '1x40'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n1", reason="node-down", severity="degraded"}', values: '0+60x40'}
+      - {series: 'ballast_status_reasons{job="a", instance="n1", reason="volume-degraded", severity="degraded"}', values: '7x32 stale'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n1", reason="volume-degraded", severity="degraded"}', values: '0+60x32 stale'}
+      - {series: 'ballast_status_reasons{job="a", instance="n1", reason="key-missing", severity="degraded"}', values: '1x25 stale'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n1", reason="key-missing", severity="degraded"}', values: '0+60x25 stale'}
+      - {series: 'ballast_status_reasons{job="a", instance="n1", reason="writes-wait", severity="unavailable"}', values: '1x25 stale'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n1", reason="writes-wait", severity="unavailable"}', values: '0+60x25 stale'}
+      - {series: 'ballast_peer_maintenance{job="a", instance="n1", shard="0", peer="two"}', values: '1x30 0x9'}
+      - {series: 'ballast_raft_leader{job="a", instance="n1", shard="0", volume="(cluster group)"}', values: '1x40'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: BallastClusterDegraded, exp_alerts: *key-missing}
+      - eval_time: 20m
+        alertname: BallastClusterUnavailable
+        exp_alerts:
+          - exp_labels: {severity: critical, job: a, reason: writes-wait}
+            exp_annotations:
+              summary: "The status of a is unavailable: writes-wait (currently 1)"
+              description: "Run `ballastctl status`, which names what is affected and the remedy. If the reason is not listed, ask the nodes that export it in ballast_status_reasons."
+              runbook: "docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+              remedy_url: "https://git.example/ballast/docs/guide/trouble.md#writes-wait"
+      - {eval_time: 32m, alertname: BallastClusterDegraded}
+      - eval_time: 38m
+        alertname: BallastClusterDegraded
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, reason: node-down}
+            exp_annotations:
+              summary: "The status of a is degraded: node-down (currently 1)"
+              description: "Run `ballastctl status`, which names what is affected and the remedy. If the reason is not listed, ask the nodes that export it in ballast_status_reasons."
+              runbook: "docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+              remedy_url: "https://git.example/ballast/docs/guide/trouble.md#node-down"
+  - name: a certificate is renewed late
+    interval: 1m
+    input_series:
+      - {series: 'ballast_status_reasons{job="a", instance="n1", reason="certificate-expires", severity="ok"}', values: '2x20 stale'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n1", reason="certificate-expires", severity="ok"}', values: '0+60x20 stale'}
+      - {series: 'ballast_status_reasons{job="a", instance="n2", reason="certificate-expires", severity="ok"}', values: '2x20 stale'}
+      - {series: 'ballast_status_reason_seconds{job="a", instance="n2", reason="certificate-expires", severity="ok"}', values: '0+60x20 stale'}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: BallastCertificateNotRenewed}
+      - eval_time: 15m
+        alertname: BallastCertificateNotRenewed
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, reason: certificate-expires}
+            exp_annotations:
+              summary: "A certificate of a needs renewal: certificate-expires (currently 2)"
+              description: "Run `ballastctl status`, which names the certificate. Renew it, or on Kubernetes read the operator's log."
+              runbook: "docs/guide/trouble.md#certificate-expires-certificate-unusable"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#certificate-expires-certificate-unusable"
+      - {eval_time: 20m, alertname: BallastClusterDegraded}
+      - {eval_time: 21m, alertname: BallastCertificateNotRenewed}

@@ -220,12 +220,11 @@ impl Server {
         self.compute(move || check_in_sync(&seen, seen.own)).await
     }
 
-    /// Takes the status, so that it records when each problem began. Returns the number of volumes,
-    /// unless the node is starting or stopping.
-    pub async fn poll_status(&self) -> Option<u32> {
+    /// Takes the status, so that it records when each problem began. Returns `None` while the node
+    /// is starting or stopping.
+    pub async fn poll_status(&self) -> Option<api::GetStatusResponse> {
         let origin = Origin::new(ballast_node::security::Caller::Local, String::new());
-        let status = self.call::<rpc::GetStatus>(origin, Default::default()).await;
-        Some(status.ok()?.counts?.volumes)
+        self.call::<rpc::GetStatus>(origin, Default::default()).await.ok()
     }
 }
 

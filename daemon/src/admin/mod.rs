@@ -30,22 +30,9 @@ use crate::limits::{FIRST_WORD_SECONDS_MAX, SILENCE_SECONDS_MAX};
 
 /// The request timeout: longer than any of the node's own timeouts.
 const REQUEST_MAX: Duration = Duration::from_secs(45);
-/// The resolution of "since when" times. Each poll asks all nodes about all their replicas.
-const STATUS_INTERVAL: Duration = Duration::from_secs(10);
-/// Each so many volumes add one interval to the time between two polls.
-const VOLUMES_PER_INTERVAL: u32 = 1000;
 
 /// Requests of one administration connection that are worked on at a time. Further ones wait.
 const ADMIN_REQUESTS_MAX: usize = 32;
-
-/// Polls the status in the background, to record when each problem began.
-async fn watch_status(server: Server) {
-    let mut volumes = 0;
-    loop {
-        tokio::time::sleep(STATUS_INTERVAL * (1 + volumes / VOLUMES_PER_INTERVAL)).await;
-        volumes = server.poll_status().await.unwrap_or(volumes);
-    }
-}
 
 /// Serves until the process ends.
 pub async fn serve(
@@ -61,7 +48,6 @@ pub async fn serve(
     if let Some(listener) = local {
         tokio::spawn(accept_locally(listener, security, connected));
     }
-    tokio::spawn(watch_status(server.clone()));
     let incoming = futures_util::stream::poll_fn(move |context| {
         accepted.poll_recv(context).map(|next| next.map(Ok::<_, !>))
     });

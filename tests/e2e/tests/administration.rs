@@ -91,6 +91,29 @@ fn status_reports_the_cause_and_start_of_an_outage() {
     assert!(log.contains("node=host-3") && !log.contains("node-3"), "{log}");
 }
 
+#[test]
+fn a_reason_of_the_status_is_a_metric_while_it_lasts_even_if_muted() {
+    let mut plain = Plain::running("reasons", 3);
+    plain.say(1, "status mute node-down");
+    plain.kill(3);
+    let labels = "{reason=\"node-down\",severity=\"degraded\"}";
+    let one_down = format!("ballast_status_reasons{labels} 1\n");
+    // At most one of the two nodes leads the cluster group.
+    for node in [1, 2] {
+        let look = || Some(plain.page(node, "/metrics").1).filter(|page| page.contains(&one_down));
+        let page = until("the reason's metric", 60, look);
+        assert_has(&page, &[&format!("ballast_status_reason_seconds{labels} ")]);
+        let file = plain.scratch.file("metrics.txt");
+        std::fs::write(&file, page).expect("a file can be written");
+        run("bash", &["-c", &format!("promtool check metrics <'{file}'")]);
+    }
+    plain.start(3);
+    until_true("the end of the reason's metric", 60, || {
+        let page = plain.page(1, "/metrics").1;
+        page.contains("{reason=\"plain-text\",severity=\"ok\"} 1\n") && !page.contains(labels)
+    });
+}
+
 mod long {
     use super::*;
 

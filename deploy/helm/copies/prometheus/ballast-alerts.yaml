@@ -1,7 +1,8 @@
 # Made by scripts/chart.sh. Edit deploy/prometheus/ballast-alerts.yaml instead.
 # Alert rules for Ballast, most serious first. Each `runbook` annotation is the repository path of
 # the guide section with the remedy. `runbook_url` links to the same section, and is empty until
-# Prometheus also loads ballast-docs.yaml. docs/reference/metrics.md explains the metrics.
+# Prometheus also loads ballast-docs.yaml. So is `remedy_url`, which links to the section on a
+# reason of `ballastctl status`. docs/reference/metrics.md explains the metrics.
 groups:
   - name: ballast
     rules:
@@ -20,6 +21,23 @@ groups:
           description: "The nodes are down, or Prometheus cannot reach their port 7432. Start the nodes. I/O resumes as soon as a majority is running."
           runbook: "docs/guide/trouble.md#no-answer-at-all-ballastclusterdown"
           runbook_url: '{{ with query "ballast:docs:info" }}{{ . | first | label "url" }}/guide/trouble.md#no-answer-at-all-ballastclusterdown{{ end }}'
+      # This rule and BallastClusterDegraded cover every reason of `ballastctl status`. Both go by
+      # how long one reason has lasted for one object, so the brief outages of successive nodes or
+      # volumes in a rolling update do not add up.
+      - alert: BallastClusterUnavailable
+        expr: |
+          max by (job, reason) (
+            ballast_status_reasons{severity="unavailable"} and ballast_status_reason_seconds >= 60
+            unless on (job, instance) ballast:node_excluded:reasons
+          )
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The status of {{ $labels.job }} is unavailable: {{ $labels.reason }} (currently {{ $value }})"
+          description: "Run `ballastctl status`, which names what is affected and the remedy. If the reason is not listed, ask the nodes that export it in ballast_status_reasons."
+          runbook: "docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+          runbook_url: '{{ with query "ballast:docs:info" }}{{ . | first | label "url" }}/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded{{ end }}'
+          remedy_url: '{{ with query "ballast:docs:info" }}{{ . | first | label "url" }}/guide/trouble.md#{{ $labels.reason }}{{ end }}'
       - alert: BallastWriteInDoubt
         expr: ballast_write_in_doubt == 1
         for: 2m
@@ -76,9 +94,8 @@ groups:
       - alert: BallastVolumeGone
         expr: |
           count by (job, volume) (
-            topk by (job, volume) (1, max_over_time(timestamp(ballast_raft_leader)[1d:1m]))
-              >= on (job, instance, shard) group_left ()
-                max by (job, instance, shard) (max_over_time(timestamp(ballast_node_ready)[1d:1m]))
+            topk by (job, volume) (1, ballast:replica_last_seen:timestamp)
+              >= on (job, instance, shard) group_left () ballast:shard_last_seen:timestamp
             unless on (job, instance, shard) ballast_node_ready
           )
           and on (job) ballast_node_ready
@@ -132,6 +149,39 @@ groups:
           description: "Start any nodes that are down, so that the blocks can be repaired. If no node has a good copy, the log lists the blocks."
           runbook: "docs/guide/trouble.md#blocks-damaged-ballastblocksnotmended"
           runbook_url: '{{ with query "ballast:docs:info" }}{{ . | first | label "url" }}/guide/trouble.md#blocks-damaged-ballastblocksnotmended{{ end }}'
+      # Maintenance suppresses the reasons that a stopped node causes, and for five more minutes,
+      # because the nodes of a large cluster poll the status rarely.
+      - alert: BallastClusterDegraded
+        expr: |
+          max by (job, reason) (
+            (
+              ballast_status_reasons{severity="degraded"} unless on (job, instance) ballast:node_excluded:reasons
+              or ballast_status_reasons and ballast:node_excluded:reasons
+            )
+            and ballast_status_reason_seconds >= 15 * 60
+            unless (
+              ballast_status_reasons{reason=~"node-down|link-down|no-quorum|volume-degraded|no-progress"}
+              and on (job) max_over_time(ballast_peer_maintenance[5m]) == 1
+            )
+          )
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The status of {{ $labels.job }} is degraded: {{ $labels.reason }} (currently {{ $value }})"
+          description: "Run `ballastctl status`, which names what is affected and the remedy. If the reason is not listed, ask the nodes that export it in ballast_status_reasons."
+          runbook: "docs/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded"
+          runbook_url: '{{ with query "ballast:docs:info" }}{{ . | first | label "url" }}/guide/trouble.md#ballastclusterunavailable-ballastclusterdegraded{{ end }}'
+          remedy_url: '{{ with query "ballast:docs:info" }}{{ . | first | label "url" }}/guide/trouble.md#{{ $labels.reason }}{{ end }}'
+      # These are notes, so BallastClusterDegraded does not cover them.
+      - alert: BallastCertificateNotRenewed
+        expr: max by (job, reason) (ballast_status_reasons{reason=~"certificate-expires|certificate-unusable"})
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate of {{ $labels.job }} needs renewal: {{ $labels.reason }} (currently {{ $value }})"
+          description: "Run `ballastctl status`, which names the certificate. Renew it, or on Kubernetes read the operator's log."
+          runbook: "docs/guide/trouble.md#certificate-expires-certificate-unusable"
+          runbook_url: '{{ with query "ballast:docs:info" }}{{ . | first | label "url" }}/guide/trouble.md#certificate-expires-certificate-unusable{{ end }}'
       - alert: BallastNodeNotReady
         expr: ballast_node_ready == 0 or ballast_shard_up == 0
         for: 2m
@@ -302,3 +352,26 @@ groups:
           description: "Check ballast_stage_seconds on the leaders to see which stage is slow."
           runbook: "docs/guide/trouble.md#ballastwritesslow"
           runbook_url: '{{ with query "ballast:docs:info" }}{{ . | first | label "url" }}/guide/trouble.md#ballastwritesslow{{ end }}'
+  - name: ballast-records
+    rules:
+      # A node that is rejected, or cut off from a cluster that has a quorum, cannot judge the
+      # cluster. The lookback bridges an election.
+      - record: ballast:node_excluded:reasons
+        expr: |
+          ballast_status_reasons{severity="unavailable", reason=~"node-refused|no-quorum"}
+          and on (job) max_over_time(ballast_raft_leader{volume="(cluster group)"}[2m]) == 1
+      # When each shard and each replica was last scraped. Each rule carries its own result forward
+      # for a day, also across an outage of Prometheus of up to an hour. Shards come first: a scrape
+      # between the two rules must not make a replica look older than its shard.
+      - record: ballast:shard_last_seen:timestamp
+        expr: |
+          max by (job, instance, shard) (
+            timestamp(ballast_node_ready)
+            or last_over_time(ballast:shard_last_seen:timestamp[1h]) > time() - 24 * 3600
+          )
+      - record: ballast:replica_last_seen:timestamp
+        expr: |
+          max by (job, instance, shard, volume) (
+            timestamp(ballast_raft_leader)
+            or last_over_time(ballast:replica_last_seen:timestamp[1h]) > time() - 24 * 3600
+          )
