@@ -172,6 +172,9 @@ try_deb() {
     follow enable inside
     unit_is UnitFileState enabled || fail "it would not start at boot"
     make_volume
+    node=$(unit MainPID)
+    inside test ! -w "/proc/$node/root/etc" || fail "the node may write /etc"
+    inside test -w "/proc/$node/root/etc/ballast" || fail "a pool with a relative path would be read-only"
 
     inside systemctl kill --kill-who=main --signal=KILL ballastd
     await unit_is NRestarts 1

@@ -114,6 +114,13 @@ fn assert_needrestart_spares_the_units(root: &str) {
 }
 
 #[test]
+fn systemd_rates_the_unit_as_restricted() {
+    let unit = repository().join("deploy/package/ballastd.service").display().to_string();
+    // In tenths of the exposure. A unit without restrictions has 96.
+    run("systemd-analyze", &["security", "--offline=true", "--threshold=55", &unit]);
+}
+
+#[test]
 fn the_plugin_asks_the_best_node_that_it_reaches() {
     let scratch = Scratch::new("plugin");
     let kubectl = scratch.file("kubectl");
