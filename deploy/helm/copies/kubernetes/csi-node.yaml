@@ -53,8 +53,8 @@ spec:
           # No partitions by NBD: a raw volume's contents belong to its pod, and a host that used
           # them would keep the volume from being detached. NVMe has no such option, so see
           # deploy/udev. A built-in client needs no loading.
-          # The image's modprobe can't read modules compressed with gzip, as Alpine's are. The host's
-          # can, but not every host has one in the PATH.
+          # The image's modprobe can't read modules compressed with gzip, as Alpine's are. The
+          # host's can, but not every host has one in the PATH.
           command:
             - sh
             - -c
