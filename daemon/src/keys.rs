@@ -1,10 +1,10 @@
 //! A node's wrapping keys: follows their folder, and has Vault decrypt the files that it has
-//! encrypted. Never keeps the node from starting.
+//! encrypted. Notices when a restart would lose a key. Never keeps the node from starting.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ballast_secure::AUDIT;
 use ballast_secure::at_rest::{
@@ -14,7 +14,17 @@ use ballast_secure::limits::REREAD_SECONDS;
 use serde::Deserialize;
 
 use crate::process::forbid_core_dumps;
-use crate::vault::{Vault, VaultError};
+use crate::vault::{Clock, RECHECK_PERIOD, Session, Vault, VaultError};
+
+/// Between two looks at the token, whose lease may be only a few seconds.
+const TICK: Duration = Duration::from_secs(1);
+
+/// How long Vault may be out before a key in memory counts as a problem: enough for a restart.
+const OUTAGE_PATIENCE: Duration = Duration::from_mins(5);
+
+/// Begins the problem of a file whose key is still in memory. Nodes exchange this tag in their
+/// reports, and `crates/control/src/status/keys.rs` looks for the tag, so never change it.
+const ONLY_IN_MEMORY: &str = "key only in memory: ";
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -30,62 +40,137 @@ impl Default for KeysTable {
     }
 }
 
+/// The last key that a file gave.
+#[derive(Clone)]
+struct Held {
+    key: Arc<WrappingKey>,
+    /// From then on the key is loaded again, even if the file is the same.
+    recheck_at: Instant,
+    /// While the file gives no key: from when on that is reported.
+    report_at: Option<Instant>,
+}
+
+struct Failure {
+    error: KeyFileError,
+    /// How long the failure may last unreported, if the file's key is in memory.
+    patience: Duration,
+}
+
 struct Follower {
     dir: PathBuf,
     ring: Arc<Keyring>,
-    /// The last key that each file gave.
-    known: BTreeMap<PathBuf, Arc<WrappingKey>>,
+    vault: Option<Session>,
+    clock: Clock,
+    known: BTreeMap<PathBuf, Held>,
+    reread_at: Instant,
 }
 
 impl Follower {
+    fn new(KeysTable { dir, vault }: KeysTable, ring: Arc<Keyring>, clock: Clock) -> Self {
+        let vault = vault.map(|vault| Session::new(vault, clock.clone()));
+        Self { dir, ring, vault, known: BTreeMap::new(), reread_at: clock(), clock }
+    }
+
+    fn tick(&mut self) {
+        let is_in_doubt = self.vault.as_mut().is_some_and(|vault| {
+            vault.keep_alive();
+            vault.take_doubt()
+        });
+        let now = (self.clock)();
+        if is_in_doubt {
+            self.known.values_mut().for_each(|held| held.recheck_at = now);
+        }
+        if is_in_doubt || self.reread_at <= now {
+            self.reread(None);
+            self.reread_at = (self.clock)() + Duration::from_secs(REREAD_SECONDS);
+        }
+    }
+
     /// Only a file that is gone takes its key away. One that can't be read keeps its last, so
-    /// neither a half-written file nor an outage of Vault stops a volume.
-    fn reread(&mut self, mut vault: Result<&Vault, VaultError>) {
+    /// neither a half-written file nor an outage of Vault stops a volume. Once `vault_error` is
+    /// set, it stands for Vault's answer.
+    fn reread(&mut self, mut vault_error: Option<VaultError>) {
         let (mut known, mut problems) = (BTreeMap::new(), Vec::new());
         let files = read_key_folder(&self.dir).unwrap_or_else(|error| {
             known = self.known.clone();
-            vec![Err(error)]
+            let tag = if self.known.is_empty() { "" } else { ONLY_IN_MEMORY };
+            problems.push(format!("{tag}{error}"));
+            Vec::new()
         });
         for file in files {
-            let read = file.and_then(|file| {
-                let key = self.key_of(&file, &mut vault);
-                let kept = key.as_ref().ok().or(self.known.get(&file.path)).cloned();
-                known.extend(kept.map(|key| (file.path, key)));
-                key
-            });
-            problems.extend(read.err().map(|error| error.to_string()));
+            let file = match file {
+                Ok(file) => file,
+                Err(error) => {
+                    problems.push(error.to_string());
+                    continue;
+                }
+            };
+            let held = match self.load(&file, &mut vault_error) {
+                Ok(held) => Some(held),
+                Err(failure) => self.keep(&file, failure, &mut problems),
+            };
+            known.extend(held.map(|held| (file.path, held)));
         }
         self.tell(&known, &problems);
-        self.ring.set(known.values().cloned().collect(), problems);
+        self.ring.set(known.values().map(|held| held.key.clone()).collect(), problems);
         self.known = known;
     }
 
-    fn key_of(
-        &self,
+    fn load(
+        &mut self,
         file: &KeyFile,
-        vault: &mut Result<&Vault, VaultError>,
-    ) -> Result<Arc<WrappingKey>, KeyFileError> {
-        let text = KeyText::read(&file.path)?;
-        let last = self.known.get(&file.path);
-        if let Some(same) = last.filter(|key| key.file_fingerprint() == text.fingerprint()) {
-            return Ok(same.clone());
+        vault_error: &mut Option<VaultError>,
+    ) -> Result<Held, Failure> {
+        let mut patience = Duration::ZERO;
+        let text = KeyText::read(&file.path).map_err(|error| Failure { error, patience })?;
+        if let Some(last) = self.known.get(&file.path)
+            && last.key.file_fingerprint() == text.fingerprint()
+            && (self.clock)() < last.recheck_at
+        {
+            return Ok(Held { report_at: None, ..last.clone() });
         }
         forbid_core_dumps();
-        let decrypt = |ciphertext: &str| {
-            let answer = vault.clone().and_then(|vault| vault.decrypt(ciphertext));
-            // Each further file would wait as long.
-            if let Err(outage @ VaultError::Unreachable(_)) = &answer {
-                *vault = Err(outage.clone());
-            }
-            answer.map_err(|error| error.to_string())
-        };
-        file.key(&text, decrypt).map(Arc::new)
+        let key = file.key(&text, |ciphertext| {
+            let answer = match (self.vault.as_mut(), vault_error.clone()) {
+                (None, _) => Err(VaultError::NotSet),
+                (Some(_), Some(error)) => Err(error),
+                (Some(vault), None) => vault.decrypt(ciphertext),
+            };
+            answer.map_err(|error| {
+                if error.is_transient() {
+                    patience = OUTAGE_PATIENCE;
+                }
+                if error.is_costly_to_repeat() {
+                    *vault_error = Some(error.clone());
+                }
+                error.to_string()
+            })
+        });
+        let key = Arc::new(key.map_err(|error| Failure { error, patience })?);
+        Ok(Held { key, recheck_at: (self.clock)() + RECHECK_PERIOD, report_at: None })
     }
 
-    fn tell(&self, known: &BTreeMap<PathBuf, Arc<WrappingKey>>, problems: &[String]) {
+    /// The last key of a file that gives none now. Adds the problem once its patience has run out.
+    fn keep(&self, file: &KeyFile, failure: Failure, problems: &mut Vec<String>) -> Option<Held> {
+        let Failure { error, patience } = failure;
+        let Some(last) = self.known.get(&file.path) else {
+            problems.push(error.to_string());
+            return None;
+        };
+        let now = (self.clock)();
+        let report_at = last.report_at.map_or(now + patience, |at| at.min(now + patience));
+        if report_at <= now {
+            problems.push(format!("{ONLY_IN_MEMORY}{error}"));
+        } else if last.report_at.is_none() {
+            tracing::info!(%error, "cannot check a key with Vault, and will try again");
+        }
+        Some(Held { report_at: Some(report_at), ..last.clone() })
+    }
+
+    fn tell(&self, known: &BTreeMap<PathBuf, Held>, problems: &[String]) {
         for (these, others, what) in [(known, &self.known, "read"), (&self.known, known, "gone")] {
-            let ids = these.values().map(|key| key.id());
-            for key in ids.filter(|id| others.values().all(|other| other.id() != *id)) {
+            let ids = these.values().map(|held| held.key.id());
+            for key in ids.filter(|id| others.values().all(|other| other.key.id() != *id)) {
                 let fingerprint = format!("{:016x}", key.fingerprint);
                 tracing::info!(target: AUDIT, %key, fingerprint, "wrapping key {what}");
             }
@@ -99,13 +184,16 @@ impl Follower {
 
 /// Fills `ring` with the plain keys now, and keeps it up to date until the process ends. That has
 /// its own thread, because Vault or the folder's disk may hang.
-pub fn follow(KeysTable { dir, vault }: KeysTable, ring: Arc<Keyring>) {
-    let mut follower = Follower { dir, ring, known: BTreeMap::new() };
-    follower.reread(Err(if vault.is_some() { VaultError::NotAsked } else { VaultError::NotSet }));
+pub fn follow(table: KeysTable, ring: Arc<Keyring>) {
+    if table.vault.is_some() {
+        forbid_core_dumps();
+    }
+    let mut follower = Follower::new(table, ring, Arc::new(Instant::now));
+    follower.reread(Some(VaultError::NotAsked));
     std::thread::spawn(move || {
         loop {
-            follower.reread(vault.as_ref().ok_or(VaultError::NotSet));
-            std::thread::sleep(Duration::from_secs(REREAD_SECONDS));
+            follower.tick();
+            std::thread::sleep(TICK);
         }
     });
 }
@@ -113,18 +201,21 @@ pub fn follow(KeysTable { dir, vault }: KeysTable, ring: Arc<Keyring>) {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::sync::{Mutex, MutexGuard};
 
     use ballast_secure::at_rest::write_new_key;
 
     use super::*;
+    use crate::vault::mock::{Model, Server, refusal, table};
 
     #[test]
     fn a_key_outlasts_a_broken_file_but_not_a_removed_one() {
         let scratch = tempfile::tempdir().unwrap();
         let dir = scratch.path().join("keys");
-        let mut follower = Follower { dir: dir.clone(), ring: Arc::default(), known: [].into() };
+        let keys = KeysTable { dir: dir.clone(), vault: None };
+        let mut follower = Follower::new(keys, Arc::default(), Arc::new(Instant::now));
         let mut state = || {
-            follower.reread(Err(VaultError::NotSet));
+            follower.reread(None);
             let keys = Vec::from_iter(follower.ring.keys().iter().map(|key| key.id().to_string()));
             (keys, follower.ring.problems().join("\n"))
         };
@@ -142,8 +233,177 @@ mod tests {
             broken.1.contains("holds no key") && broken.1.contains("[keys.vault]"),
             "{broken:?}"
         );
+        let tagged = Vec::from_iter(broken.1.lines().map(|line| line.starts_with(ONLY_IN_MEMORY)));
+        assert_eq!(tagged, [true, false], "only the first file has given a key");
         assert_eq!(write_new_key(&dir, "b"), Err(KeyFileError::InVault(dir.join("b.1"))));
         fs::remove_file(&first).unwrap();
         assert_eq!(state().0, ["a.2"]);
+    }
+
+    const HOUR: u64 = 3600;
+    const MONTH: u64 = 32 * 24 * HOUR;
+
+    /// A node with two key files from a Vault whose model is also the node's clock.
+    struct Node {
+        follower: Follower,
+        model: Arc<Mutex<Model>>,
+        server: Server,
+        scratch: tempfile::TempDir,
+    }
+
+    impl Node {
+        /// Without a role, the node has the token `first` in a file.
+        fn start(role: Option<&str>, mut model: Model) -> Self {
+            let scratch = tempfile::tempdir().unwrap();
+            let [dir, token, jwt] = ["keys", "token", "jwt"].map(|name| scratch.path().join(name));
+            fs::create_dir(&dir).unwrap();
+            fs::write(dir.join("a.1"), "vault:v1:one").unwrap();
+            fs::write(dir.join("a.2"), "vault:v1:two").unwrap();
+            fs::write(&token, "first\n").unwrap();
+            fs::write(&jwt, "jwt").unwrap();
+            model.grant("first");
+            let model = Arc::new(Mutex::new(model));
+            let (served, timed, start) = (model.clone(), model.clone(), Instant::now());
+            let server = Server::start(None, move |request| served.lock().unwrap().answer(request));
+            let base = table(&server.url);
+            let vault = match role {
+                Some(role) => Vault { role: Some(role.to_owned()), jwt_file: Some(jwt), ..base },
+                None => Vault { token_file: Some(token), ..base },
+            };
+            let clock: Clock =
+                Arc::new(move || start + Duration::from_secs(timed.lock().unwrap().now));
+            let keys = KeysTable { dir, vault: Some(vault) };
+            let mut follower = Follower::new(keys, Arc::default(), clock);
+            follower.tick();
+            Self { follower, model, server, scratch }
+        }
+
+        fn vault(&self) -> MutexGuard<'_, Model> {
+            self.model.lock().unwrap()
+        }
+
+        fn write(&self, file: &str, text: &str) {
+            fs::write(self.scratch.path().join(file), text).unwrap();
+        }
+
+        /// Lets `seconds` pass before the next tick, and returns the problems. The keys must stay.
+        fn after(&mut self, seconds: u64) -> String {
+            self.vault().now += seconds;
+            self.follower.tick();
+            assert_eq!(self.follower.ring.keys().len(), 2);
+            self.follower.ring.problems().join("\n")
+        }
+
+        #[track_caller]
+        fn stays_well(&mut self, ticks: u64, seconds_each: u64) {
+            for tick in 0..ticks {
+                assert_eq!(self.after(seconds_each), "", "at tick {tick}");
+            }
+        }
+
+        #[track_caller]
+        fn reports(&mut self, seconds: u64, words: &str) {
+            let problems = self.after(seconds);
+            assert!(problems.starts_with(ONLY_IN_MEMORY) && problems.contains(words), "{problems}");
+        }
+
+        fn count(&self, path: &str) -> usize {
+            self.server.requests().iter().filter(|request| request.contains(path)).count()
+        }
+    }
+
+    fn with_ttl(ttl: u64) -> Model {
+        Model { ttl, ..Model::default() }
+    }
+
+    #[test]
+    fn a_short_token_is_renewed_even_across_a_failed_attempt() {
+        for role in [None, Some("node")] {
+            let mut node = Node::start(role, with_ttl(3));
+            node.stays_well(10, 1);
+            node.vault().fault = Some(("/", refusal(503, "Vault is sealed")));
+            node.stays_well(1, 1);
+            node.vault().fault = None;
+            node.stays_well(10, 1);
+            assert_eq!(node.count("/decrypt/"), 2);
+            assert_eq!(node.vault().logins, usize::from(role.is_some()));
+        }
+    }
+
+    #[test]
+    fn a_token_that_cannot_be_renewed_is_no_problem_while_it_decrypts() {
+        let refusals = [refusal(400, "lease is not renewable"), refusal(403, "permission denied")];
+        for fault in refusals.map(|reply| Some(("renew-self", reply))).into_iter().chain([None]) {
+            let mut node = Node::start(None, Model { fault, ..with_ttl(0) });
+            node.stays_well(600, 30);
+            assert!(node.count("renew-self") < 20, "the attempts become rare");
+        }
+    }
+
+    #[test]
+    fn a_revoked_token_is_reported_at_the_next_renewal_until_it_is_replaced() {
+        let mut node = Node::start(None, with_ttl(60));
+        node.vault().tokens.clear();
+        node.reports(20, "put a valid token");
+        node.vault().grant("second");
+        node.write("token", "second");
+        node.stays_well(100, 1);
+    }
+
+    #[test]
+    fn the_end_of_a_token_at_its_maximum_ttl_is_noticed_at_once() {
+        let mut node = Node::start(None, Model { last: Some(100), ..with_ttl(60) });
+        node.stays_well(100, 1);
+        node.reports(1, "has expired");
+    }
+
+    #[test]
+    fn each_file_is_decrypted_again_every_hour_and_soon_after_a_failure() {
+        let mut node = Node::start(None, with_ttl(MONTH));
+        node.vault().fault = Some(("decrypt", refusal(400, "encryption key not found")));
+        node.stays_well(59, 60);
+        node.reports(60, "no transit key");
+        node.vault().fault = Some(("/", refusal(503, "Vault is sealed")));
+        node.reports(REREAD_SECONDS, "sealed");
+        node.vault().fault = None;
+        let before = node.count("/decrypt/");
+        node.stays_well(3, REREAD_SECONDS);
+        assert_eq!(node.count("/decrypt/"), before + 2);
+    }
+
+    #[test]
+    fn only_a_long_outage_is_reported() {
+        let mut node = Node::start(None, with_ttl(MONTH));
+        for is_long in [false, true] {
+            node.vault().fault = Some(("/", refusal(503, "Vault is sealed")));
+            node.stays_well(1, HOUR);
+            node.stays_well(4, 60);
+            if is_long {
+                node.reports(60, "unseal Vault");
+            }
+            node.vault().fault = None;
+            node.stays_well(1, REREAD_SECONDS);
+        }
+    }
+
+    #[test]
+    fn a_node_logs_in_again_when_its_token_is_refused_or_has_ended() {
+        let mut node = Node::start(Some("node"), with_ttl(60));
+        node.vault().tokens.clear();
+        node.stays_well(1, 20);
+        assert_eq!(node.vault().logins, 2);
+        node.vault().fault = Some(("renew-self", refusal(500, "internal error")));
+        node.stays_well(62, 1);
+        assert_eq!(node.vault().logins, 3);
+    }
+
+    #[test]
+    fn the_login_is_repeated_every_hour_with_the_current_file() {
+        let mut node = Node::start(Some("node"), with_ttl(MONTH));
+        node.write("jwt", "of another service account");
+        node.reports(HOUR, "refused the login");
+        node.write("jwt", "jwt");
+        node.stays_well(1, REREAD_SECONDS);
+        assert_eq!(Vec::from_iter(node.vault().tokens.keys().cloned()), ["first", "login-2"]);
     }
 }

@@ -28,6 +28,7 @@ use crate::limits::{
 };
 use crate::size::Size;
 use crate::tls::Tls;
+use crate::vault::Vault;
 
 /// Shortest heartbeat: below it, heartbeats of many idle volumes alone load a core.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
@@ -103,8 +104,8 @@ impl Settings {
         let classes = classes(&file, pools.len())?;
         let tls = Tls::of(&file)?;
         let allows_plain = file.insecure || file.tls.as_ref().is_some_and(|tls| !tls.require);
-        if file.keys.vault.as_ref().is_some_and(|vault| !vault.has_url()) {
-            return setting("keys.vault.address", "is not a URL: write https://HOST:8200");
+        if let Some((key, problem)) = file.keys.vault.as_ref().and_then(Vault::mistake) {
+            return setting(key, problem);
         }
         node.labels = labels(file.labels.clone())?;
         crate::logging::check_level(&file.log.level).or_else(|why| setting("log.level", why))?;
@@ -209,11 +210,7 @@ fn place(file: &mut ConfigFile, path: &Path) {
     let disks =
         file.disks.iter_mut().flat_map(|disk| disk.path.iter_mut().chain(&mut disk.directory));
     let pools = file.pool.iter_mut().chain(file.pools.iter_mut().flatten()).chain(disks);
-    let vault = file
-        .keys
-        .vault
-        .iter_mut()
-        .flat_map(|vault| vault.ca.iter_mut().chain([&mut vault.token_file]));
+    let vault = file.keys.vault.iter_mut().flat_map(Vault::paths_mut);
     let secrets =
         vault.chain([&mut file.keys.dir]).chain(file.tls.as_mut().map(|tls| &mut tls.dir));
     for path in pools.chain(&mut file.listen.local).chain(secrets) {

@@ -2,6 +2,8 @@
 
 use std::assert_matches;
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 
 use ballast_e2e::guide::{Section, Shell};
 use ballast_e2e::plain::Plain;
@@ -148,8 +150,60 @@ fn keys_are_rotated_under_load() {
     shell.run("ballastctl volume verify db");
 }
 
+/// Serves as a Vault that accepts only the token `good`, with a lease of 3 s. Returns its address.
+fn mock_vault() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = format!("http://{}", listener.local_addr().unwrap());
+    // One answer suits both a renewal and a decryption.
+    let granted = serde_json::json!({
+        "auth": { "client_token": "good", "lease_duration": 3, "renewable": true },
+        "data": { "plaintext": "A".repeat(43) + "=" },
+    });
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map(Result::unwrap) {
+            let mut request = Vec::new();
+            let _hung_up = BufReader::new(&stream).read_until(b'}', &mut request);
+            let (status, body) = match String::from_utf8_lossy(&request).contains("token: good") {
+                true => (200, granted.to_string()),
+                false => (403, r#"{"errors": ["permission denied"]}"#.to_owned()),
+            };
+            let head = format!("HTTP/1.0 {status} -\r\nContent-Length: {}\r\n\r\n", body.len());
+            let _hung_up = stream.write_all((head + &body).as_bytes());
+        }
+    });
+    address
+}
+
+/// Waits until node 1 reports that Vault refuses its token, and checks that `db` still serves.
+fn wait_refused(plain: &Plain) {
+    let status = plain.wait_status(1, "key-not-reloadable");
+    assert!(status.contains("could not load its keys again after a restart"), "{status}");
+    assert!(status.contains("permission denied") && !status.contains("key-missing"), "{status}");
+    assert_eq!(plain.ctl(1, &["status", "--exit-code"]).status.code(), Some(3), "degraded");
+    plain.io(1, "db", "read -P 0x5a 0 1M");
+}
+
+#[test]
+fn a_refused_vault_token_degrades_the_status_and_stops_no_volume() {
+    let address = mock_vault();
+    let (plain, mut shell) = cluster("vault-mock", 1, |plain, shell| {
+        shell.run("mkdir keys; echo vault:v1:abc >keys/default.1; echo good >token");
+        let table = format!(
+            "[keys.vault]\naddress = '{address}'\nkey = 'k'\ntoken_file = 'token'\n[memory]\n"
+        );
+        plain.edit(1, "[memory]\n", &table);
+    });
+    until_true("the key", 60, || plain.say(1, "key status").contains("not in use"));
+    shell.run("ballastctl volume create db --size 8MiB --replicas 1 --encrypted --wait");
+    plain.io(1, "db", "write -P 0x5a 0 1M");
+    shell.run("echo revoked >token");
+    wait_refused(&plain);
+    shell.run("echo good >token");
+    plain.wait_well(1, 1);
+}
+
 mod long {
-    use std::net::TcpListener;
+    use std::time::Duration;
 
     use ballast_e2e::process::Running;
 
@@ -200,6 +254,29 @@ mod long {
         vault
     }
 
+    /// A token lasts only by its renewals, and the node notices when the token is revoked.
+    fn use_short_tokens(plain: &mut Plain, shell: &mut Shell) {
+        // Enough for a node's restart on a busy machine.
+        const TTL_SECONDS: u64 = 8;
+        let policy = r#"path "transit/decrypt/ballast" { capabilities = ["update"] }"#;
+        shell.write("policy.hcl", policy);
+        shell.run("vault policy write ballast policy.hcl");
+        let new_token = format!(
+            "vault token create -policy=ballast -orphan -period={TTL_SECONDS}s -field=token \
+             >token.new && mv token.new token"
+        );
+        shell.run(&new_token);
+        std::thread::sleep(Duration::from_secs(3 * TTL_SECONDS));
+        restart_all(plain, 1);
+        plain.wait_well(1, 1);
+        plain.io(1, "db", "read -P 0x5a 0 1M");
+
+        shell.run("vault token revoke \"$(cat token)\"");
+        wait_refused(plain);
+        shell.run(&new_token);
+        plain.wait_well(1, 1);
+    }
+
     #[test]
     fn keys_come_from_vault_whose_outage_harms_only_a_node_that_starts() {
         // Vault also listens on the next port.
@@ -223,6 +300,8 @@ mod long {
         shell.run("ballastctl volume create db --size 8MiB --replicas 1 --encrypted --wait");
         shell.run("ballastctl key confirm keys/default.1");
         plain.io(1, "db", "write -P 0x5a 0 1M");
+
+        use_short_tokens(&mut plain, &mut shell);
 
         shell.run("echo wrong >token");
         plain.io(1, "db", "read -P 0x5a 0 1M");
