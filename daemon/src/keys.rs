@@ -22,9 +22,8 @@ const TICK: Duration = Duration::from_secs(1);
 /// How long Vault may be out before a key in memory counts as a problem: enough for a restart.
 const OUTAGE_PATIENCE: Duration = Duration::from_mins(5);
 
-/// Begins the problem of a file whose key is still in memory. Nodes exchange this tag in their
-/// reports, and `crates/control/src/status/keys.rs` looks for the tag, so never change it.
-const ONLY_IN_MEMORY: &str = "key only in memory: ";
+/// Begins the problem of a file whose key is still in memory.
+const ONLY_IN_MEMORY: &str = "a restart would lose a key: ";
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]

@@ -174,17 +174,21 @@ fn mock_vault() -> String {
     address
 }
 
+const LOSES_KEY: &str = "a restart would lose a key";
+
 /// Waits until node 1 reports that Vault refuses its token, and checks that `db` still serves.
 fn wait_refused(plain: &Plain) {
-    let status = plain.wait_status(1, "key-not-reloadable");
-    assert!(status.contains("could not load its keys again after a restart"), "{status}");
+    let status = plain.wait_status(1, LOSES_KEY);
     assert!(status.contains("permission denied") && !status.contains("key-missing"), "{status}");
-    assert_eq!(plain.ctl(1, &["status", "--exit-code"]).status.code(), Some(3), "degraded");
     plain.io(1, "db", "read -P 0x5a 0 1M");
 }
 
+fn wait_accepted(plain: &Plain) {
+    until_true("the end of the note", 60, || !plain.say(1, "status").contains(LOSES_KEY));
+}
+
 #[test]
-fn a_refused_vault_token_degrades_the_status_and_stops_no_volume() {
+fn a_refused_vault_token_is_reported_and_stops_no_volume() {
     let address = mock_vault();
     let (plain, mut shell) = cluster("vault-mock", 1, |plain, shell| {
         shell.run("mkdir keys; echo vault:v1:abc >keys/default.1; echo good >token");
@@ -199,7 +203,7 @@ fn a_refused_vault_token_degrades_the_status_and_stops_no_volume() {
     shell.run("echo revoked >token");
     wait_refused(&plain);
     shell.run("echo good >token");
-    plain.wait_well(1, 1);
+    wait_accepted(&plain);
 }
 
 mod long {
@@ -274,7 +278,7 @@ mod long {
         shell.run("vault token revoke \"$(cat token)\"");
         wait_refused(plain);
         shell.run(&new_token);
-        plain.wait_well(1, 1);
+        wait_accepted(plain);
     }
 
     #[test]

@@ -18,10 +18,6 @@ use crate::report::{StatusReport, count, plain_data};
 /// Volumes that are named as examples.
 const EXAMPLES: usize = 3;
 
-/// The tag with which `daemon/src/keys.rs` begins the problem of a file whose key is still in
-/// memory. Nodes exchange this tag in their reports, so never change it.
-const ONLY_IN_MEMORY: &str = "key only in memory: ";
-
 /// The replicas of volumes that stay, unless they are lost.
 fn replicas(seen: &StatusReport) -> impl Iterator<Item = (&Volume, &Replica)> {
     let volumes = seen.state.volumes().filter(|volume| volume.phase != VolumePhase::Deleting);
@@ -119,20 +115,7 @@ fn problems(seen: &StatusReport) -> impl Iterator<Item = (&String, &String)> {
         .flat_map(|(name, report)| report.key_problems.iter().map(move |problem| (name, problem)))
 }
 
-/// The reason for a node that has keys which a restart would lose.
-fn not_reloadable(node: &str, problems: &[String]) -> Option<api::HealthReason> {
-    let mut causes = problems.iter().filter_map(|problem| problem.strip_prefix(ONLY_IN_MEMORY));
-    let first = causes.next()?;
-    let more = match causes.count() {
-        0 => "",
-        _ => ". `ballastctl key status` lists the other files",
-    };
-    let message =
-        format!("node {node} could not load its keys again after a restart: {first}{more}");
-    Some(degraded("key-not-reloadable", node, message))
-}
-
-/// Adds a reason for each missing key, each node that a restart would cost a key, and each rekey.
+/// Adds a reason for each missing key, and for each rekey.
 pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     let mut missing: BTreeMap<KeyId, (BTreeSet<NodeId>, BTreeSet<String>)> = BTreeMap::new();
     for (volume, replica) in replicas(seen) {
@@ -152,8 +135,6 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
         );
         reasons.push(degraded("key-missing", &key.to_string(), message));
     }
-    let nodes = answering(seen);
-    reasons.extend(nodes.filter_map(|(name, report)| not_reloadable(name, &report.key_problems)));
     let ready = seen
         .state
         .volumes()
@@ -187,7 +168,6 @@ pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
         note("key-not-saved", &key.id.to_string(), message)
     });
     let unusable = problems(seen)
-        .filter(|(_, problem)| !problem.starts_with(ONLY_IN_MEMORY))
         .map(|(node, problem)| note("key-unusable", node, format!("node {node}: {problem}")));
     let forgotten =
         seen.state.volumes().filter(|volume| volume.is_live() && is_forgotten(seen, volume));
