@@ -23,9 +23,10 @@ spec:
 {{- if $given.rules }}
 {{- $rules := .Files.Get "copies/prometheus/ballast-alerts.yaml" | fromYaml }}
 {{- with $docs := .Values.docsUrl }}
-{{- range $rules.groups }}{{ range .rules }}
-{{- $_ := set .annotations "runbook_url" (print (trimSuffix "/" $docs) (trimPrefix "docs" .annotations.runbook)) }}
-{{- end }}{{ end }}
+{{- range $rules.groups }}{{ range .rules }}{{ with .annotations }}
+{{- $_ := set . "runbook_url" (print (trimSuffix "/" $docs) (trimPrefix "docs" .runbook)) }}
+{{- if .remedy_url }}{{ $_ := set . "remedy_url" (print (trimSuffix "/" $docs) "/guide/trouble.md#{{ $labels.reason }}") }}{{ end }}
+{{- end }}{{ end }}{{ end }}
 {{- end }}
 ---
 apiVersion: monitoring.coreos.com/v1

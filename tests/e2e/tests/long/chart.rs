@@ -370,6 +370,9 @@ fn alerts_and_dashboards_link_to_the_given_documents() {
     for rule in rules.as_array().expect("a list") {
         let link = format!("https://git.example/{}", text(&rule["annotations"]["runbook"]));
         assert_eq!(rule["annotations"]["runbook_url"], link);
+        let remedy = &rule["annotations"]["remedy_url"];
+        let of_reason = "https://git.example/docs/guide/trouble.md#{{ $labels.reason }}";
+        assert!(remedy.is_null() || remedy == of_reason, "{remedy}");
     }
     for name in ["ballast-dashboard-cluster", "ballast-dashboard-volume"] {
         let data = find(&objects, "ConfigMap", name)["data"].to_string();
