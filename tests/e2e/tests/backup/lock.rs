@@ -119,7 +119,7 @@ mod long {
         // their first versions keeps them.
         define_with_curl(shell, &cluster.scratch, &s3);
         lock_bucket(shell, None);
-        shell.run("ballast-backup init");
+        ends(shell, "ballast-backup init", 0, "The bucket keeps versions");
         let worker = start_worker_beside(&cluster, shell);
         ctl(&cluster, "backup create --volume db --wait");
         drop(worker);
@@ -139,7 +139,7 @@ mod long {
 
         // With the key too, an intruder can write a true catalog that has no backups.
         let time = next_second(shell);
-        shell.run("ballast-backup delete db@all --now");
+        ends(shell, "ballast-backup delete db@all --now", 0, "as noncurrent versions");
         assert!(destroy(shell) > 0, "what was never locked can be removed");
         ends(shell, "ballast-backup list", 1, "there is no repository");
         ends(shell, "ballast-backup export db@2 none --as-of 2999-01-01", 1, "there is no backup");

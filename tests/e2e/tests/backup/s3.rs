@@ -45,7 +45,7 @@ mod long {
         shell.run(&format!("{curl} -T pack $pack && ballast-backup verify"));
 
         s3.kill();
-        ends(shell, "ballast-backup import db a", 1, "Connection refused");
+        ends(shell, "ballast-backup import db a --retry off", 1, "Connection refused");
         s3.start_server();
         is_of(shell, "db@2", "b");
         ends(shell, "ballast-backup delete db@all --now", 0, "Freed 66.4 MiB");
@@ -68,7 +68,8 @@ mod long {
         until_true("the proxy", 20, || proxy.log().contains("listening"));
         scribble(shell, "a", 0, 300);
         let import = "ballast-backup import db a --endpoint https://127.0.0.1:8443";
-        ends(shell, import, 1, "certificate");
+        // A rejected certificate is not retried, which would take three minutes.
+        ends(shell, &format!("timeout 60 {import}"), 1, "certificate");
         shell.run(&format!("{import} --ca-file tls.pem"));
         is_of(shell, "db@1", "a");
     }

@@ -140,6 +140,6 @@ async fn mend(
     };
     let mut writer = session.writer(series, purpose).await?;
     writer.mark_verified(report, &put_back);
-    let name = name_of(series, &session.finish(writer).await?);
+    let name = name_of(series, &session.finish(writer).await?.catalog);
     print(&format!("Wrote a new catalog for {name}. {effect}."))
 }

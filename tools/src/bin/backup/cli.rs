@@ -53,6 +53,12 @@ pub struct PlaceOptions {
     /// AWS_SECRET_ACCESS_KEY]
     #[arg(long, global = true, value_name = "FILE")]
     pub credentials_file: Option<PathBuf>,
+    /// The profile in the credentials file [default: AWS_PROFILE, or `default`]
+    #[arg(long, global = true, value_name = "NAME")]
+    pub profile: Option<String>,
+    /// How long to retry a failing S3 request, or `off` [default: 3m]
+    #[arg(long, global = true, value_name = "TIME")]
+    pub retry: Option<String>,
     /// Verify the S3 server's certificate with this CA instead of the system's CAs
     #[arg(long, global = true, value_name = "FILE")]
     pub ca_file: Option<PathBuf>,

@@ -1,5 +1,5 @@
 use ballast_block::show::show_size;
-use ballast_repository::{Backup, Catalog, Writer};
+use ballast_repository::{Backup, Catalog, Finished, Writer};
 use ballast_worker::select::{Selector, Which};
 
 use crate::cli::Delete;
@@ -24,7 +24,7 @@ pub async fn delete(session: &Session, asked: &Delete) -> Result<Outcome, Failur
     for number in &numbers {
         writer.delete(*number, asked.now)?;
     }
-    let catalog = session.finish(writer).await?;
+    let Finished { catalog, not_freed } = session.finish(writer).await?;
     let stays = catalog.backups.iter().any(|backup| numbers.contains(&backup.number));
     let rest = match (asked.now, stays) {
         (false, _) => "You can undo this for a day with `ballast-backup undelete`.".to_owned(),
@@ -32,6 +32,11 @@ pub async fn delete(session: &Session, asked: &Delete) -> Result<Outcome, Failur
             "The next backup depends on the deleted data, so the space is freed after that backup."
                 .to_owned()
         }
+        (true, false) if not_freed.is_some() => "The space is not freed yet.".to_owned(),
+        (true, false) if session.objects.keeps_versions() => format!(
+            "The bucket keeps {} as noncurrent versions, until a lifecycle rule removes them.",
+            show_size(before - stored(&catalog))
+        ),
         (true, false) => format!("Freed {}.", show_size(before - stored(&catalog))),
     };
     print(&format!("Deleted {}. {rest}", show(name, &numbers)))?;

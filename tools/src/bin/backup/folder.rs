@@ -1,13 +1,26 @@
-//! What a directory needs beyond a store's requests: lists that miss no name, room to delete in,
-//! and the files of killed writers.
+//! A directory as a repository's store, with lists that miss no name, room to delete in, and the
+//! removal of the files of killed writers.
 
+use std::error::Error;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use ballast_repository::{Generation, Listed, Part, Problem, Repository, SeriesId};
+use ballast_repository::{
+    Generation, Listed, Part, Pending, Problem, Repository, SeriesId, Store, StoreError,
+};
+use bytes::Bytes;
+use futures_util::stream::{self, LocalBoxStream};
+use futures_util::{FutureExt, StreamExt, TryFutureExt, future};
 use nix::errno::Errno;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path as Key;
+use object_store::{ObjectStore, ObjectStoreExt};
+
+use crate::output::Failure;
+use crate::requests::{causes, failed, spawn, warn_if_slow};
 
 /// A delete writes two catalogs before it frees anything, so this file keeps room for them.
 const RESERVE: &str = "reserve";
@@ -38,14 +51,14 @@ impl Folder {
     }
 
     /// False on a bare mount point.
-    pub fn has_label(&self) -> bool {
+    fn has_label(&self) -> bool {
         self.0.join(Repository::LABEL).exists()
     }
 
     /// A file that is deleted meanwhile, or whose inode is damaged, stays in the list as an empty
     /// one. The library's list leaves the first out, so a writer that is paused within one could
     /// miss the claim that ended it.
-    pub fn list(&self, folder: &str) -> io::Result<Vec<Listed>> {
+    fn list(&self, folder: &str) -> io::Result<Vec<Listed>> {
         let entries = match fs::read_dir(self.0.join(folder)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
@@ -61,7 +74,7 @@ impl Folder {
     }
 
     /// As much of the range as the file has. The library would fill its buffer with zeroes first.
-    pub fn read(&self, name: &str, range: Range<u64>) -> io::Result<Part> {
+    fn read(&self, name: &str, range: Range<u64>) -> io::Result<Part> {
         let read = || {
             let mut file = File::open(self.0.join(name))?;
             let length = file.metadata()?.len().min(range.end).saturating_sub(range.start);
@@ -105,5 +118,99 @@ impl Folder {
     pub fn use_reserve(&self) {
         // There may be none.
         let _ = fs::remove_file(self.0.join(RESERVE));
+    }
+}
+
+pub struct FolderStore {
+    folder: Folder,
+    files: Arc<LocalFileSystem>,
+}
+
+impl FolderStore {
+    pub fn open(folder: Folder) -> Result<Self, Failure> {
+        let path = &folder.0;
+        if path.try_exists().is_ok_and(|exists| !exists) {
+            return Err(ballast_repository::Error::NoRepository.into());
+        }
+        path.read_dir().map_err(Failure::at(path))?;
+        let files = LocalFileSystem::new_with_prefix(path).map_err(Failure::at(path))?;
+        Ok(Self { folder, files: Arc::new(files.with_fsync(true)) })
+    }
+
+    fn change(
+        &self,
+        action: &'static str,
+        name: &str,
+        request: impl Future<Output = object_store::Result<()>> + Send + 'static,
+    ) -> Pending<()> {
+        // Without this, a put would begin a new tree on the bare mount point.
+        if name.starts_with("series/") && !self.folder.has_label() {
+            let problem = "the file `repository` is missing. Check that the directory is \
+                           mounted, and if it is, run `ballast-backup repair`";
+            let (name, problem) = (name.to_owned(), problem.to_owned());
+            return future::err(StoreError { action, name, problem }).boxed_local();
+        }
+        spawn(action, name, request.map_err(with_remedy))
+    }
+}
+
+impl Store for FolderStore {
+    fn put(&self, name: &str, parts: Vec<Bytes>) -> Pending<()> {
+        let (files, key) = (self.files.clone(), Key::from(name));
+        self.change("put", name, async move {
+            files.put(&key, parts.into_iter().collect()).await.map(drop)
+        })
+    }
+
+    fn get(&self, name: &str, range: Range<u64>) -> Pending<Part> {
+        let (folder, own) = (self.folder.clone(), name.to_owned());
+        let read = tokio::task::spawn_blocking(move || folder.read(&own, range));
+        spawn("read", name, warn_if_slow(read.map(|joined| joined?)))
+    }
+
+    fn list(&self, folder: &str) -> LocalBoxStream<'static, Result<Listed, StoreError>> {
+        let listed = self.folder.list(folder).map_err(failed("list the directory", folder));
+        future::ready(listed)
+            .map_ok(|all| stream::iter(all).map(Ok))
+            .try_flatten_stream()
+            .boxed_local()
+    }
+
+    fn folders(&self, folder: &str) -> Pending<Vec<String>> {
+        let (files, key) = (self.files.clone(), Key::from(folder));
+        spawn("list the directory", folder, async move {
+            let found = files.list_with_delimiter(Some(&key)).await.map_err(with_remedy)?;
+            let names = found.common_prefixes.iter().filter_map(Key::filename);
+            Ok::<_, String>(names.map(str::to_owned).collect())
+        })
+    }
+
+    fn delete(&self, names: Vec<String>) -> Pending<()> {
+        let keys: Vec<_> = names.iter().map(|name| Ok(Key::from(name.as_str()))).collect();
+        let files = self.files.clone();
+        self.change("delete", names.first().map_or("", String::as_str), async move {
+            let mut results = files.delete_stream(stream::iter(keys).boxed());
+            while let Some(result) = results.next().await {
+                if !matches!(result, Err(object_store::Error::NotFound { .. })) {
+                    result?;
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+/// The system's error, which the library's text buries, and what to do about it.
+fn with_remedy(error: object_store::Error) -> String {
+    let cause: &(dyn Error + 'static) = causes(&error).last().unwrap_or(&error);
+    match cause.downcast_ref().map(io::Error::kind) {
+        Some(io::ErrorKind::StorageFull) => {
+            format!("{cause}; free some space, as described in docs/guide/backups.md")
+        }
+        Some(io::ErrorKind::NotFound) => format!(
+            "{cause}; check that the directory still exists, and that no other command is \
+             working on these backups"
+        ),
+        _ => cause.to_string(),
     }
 }

@@ -14,7 +14,7 @@ use ballast_block::limits::VOLUME_BYTES_MAX;
 use ballast_block::show::show_size;
 use ballast_repository::limits::NAME_BYTES_MAX;
 use ballast_repository::{
-    Changes, Error, Piece, Reader, Request, Shape, Source, State, Store, System, back_up,
+    Changes, Error, Piece, Reader, Request, Shape, Source, State, System, back_up,
 };
 use bytes::Bytes;
 use nix::errno::Errno;
@@ -60,7 +60,7 @@ pub async fn run(session: &Session, asked: &Import) -> Result<Outcome, Failure> 
     let backup = back_up(&mut writer, &request, &mut source).await?;
     source.check_end()?;
     let is_suspect = writer.catalog().states().any(|entry| entry == (&backup, State::Suspect));
-    if is_suspect && session.objects.locks().is_some() {
+    if is_suspect && session.objects.store.locks().is_some() {
         warn(
             "this backup depends on a damaged pack, so the object lock may not protect it. Run \
              the import again",
@@ -69,7 +69,7 @@ pub async fn run(session: &Session, asked: &Import) -> Result<Outcome, Failure> 
     let damaged = source.last.take().map_or_default(|(reader, _)| reader.damaged().clone());
     drop(source);
     writer.mark_damaged(&damaged.keys().copied().collect());
-    let catalog = session.finish(writer).await?;
+    let catalog = session.finish(writer).await?.catalog;
     print(&match asked.output {
         Format::Json => format!("{:#}", list::record(series, &catalog, &backup, State::Stored)),
         Format::Table => format!(

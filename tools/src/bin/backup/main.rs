@@ -1,7 +1,6 @@
 //! `ballast-backup`: runs a cluster's backup jobs. It also creates, reads and verifies a backup
 //! repository without a cluster.
 
-mod bucket;
 mod check;
 mod cli;
 mod delete;
@@ -12,7 +11,9 @@ mod keys;
 mod list;
 mod output;
 mod place;
+mod requests;
 mod run;
+mod s3;
 mod session;
 mod stores;
 
@@ -80,7 +81,7 @@ fn at_place(
 async fn run(place: &Place, command: &Use) -> Result<Outcome, Failure> {
     let session = &Session::open(place).await?;
     if matches!(command, Use::Import(_) | Use::Key(Key::Add { .. })) {
-        session.objects.check_lock().await?;
+        session.objects.check_bucket().await?;
     }
     let ended = match command {
         Use::Import(asked) => import::run(session, asked).await,

@@ -1,4 +1,4 @@
-//! Which repository a command is for, with its key and credentials: from the options, and from the
+//! Which repository a command is for, with its key: from the options, and from the
 //! file that defines repositories.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,6 @@ use ballast_block::size::parse_size;
 use ballast_repository::{LockTime, Secret};
 use ballast_secure::at_rest::KeyText;
 use ballast_worker::select::period;
-use object_store::aws::AwsCredential;
 use serde::{Deserialize, Deserializer};
 use url::Url;
 use zeroize::Zeroizing;
@@ -30,6 +29,9 @@ const CHECK_DEFAULT: Duration = Duration::from_secs(30 * 86_400);
 /// The longest time for which a backup slows down for hosts, unless the file says otherwise.
 const GIVE_WAY_DEFAULT: Duration = Duration::from_hours(1);
 
+/// How long a command retries a request, unless told otherwise. It outlasts a server's restart.
+const RETRY_DEFAULT: Duration = Duration::from_mins(3);
+
 /// The lowest rate, in bytes a second. At less, one read would take half a minute.
 const RATE_MIN: u64 = 64 << 10;
 
@@ -45,7 +47,11 @@ pub struct Place {
     pub endpoint: Option<String>,
     pub region: Option<String>,
     pub credentials_file: Option<PathBuf>,
+    pub profile: Option<String>,
     pub ca_file: Option<PathBuf>,
+    /// For how long a failing request to S3 is retried, or "off".
+    #[serde(default, deserialize_with = "as_written")]
+    pub retry: Option<String>,
     #[serde(default)]
     pub read_only: bool,
     /// For how long nobody can destroy a new backup.
@@ -92,7 +98,6 @@ fn setting<T>(
     text.map(parse).transpose()
 }
 
-/// Zero for "off".
 /// "off" is a time of zero.
 fn time_or_off(text: &str) -> Option<Duration> {
     let seconds = parse_time(text).filter(|seconds| (1..=u32::MAX.into()).contains(seconds));
@@ -118,6 +123,8 @@ impl Place {
             endpoint: options.endpoint.clone().or(base.endpoint),
             region: options.region.clone().or(base.region),
             credentials_file: options.credentials_file.clone().or(base.credentials_file),
+            profile: options.profile.clone().or(base.profile),
+            retry: options.retry.clone().or(base.retry),
             ca_file: options.ca_file.clone().or(base.ca_file),
             as_of: options.as_of.clone().or(base.as_of),
             ..base
@@ -127,7 +134,14 @@ impl Place {
     /// All repositories of the file by their names, or the one that the options name.
     pub fn all(options: &PlaceOptions) -> Result<BTreeMap<String, Self>, Failure> {
         let paths = [&options.key_file, &options.credentials_file, &options.ca_file];
-        let texts = [&options.url, &options.endpoint, &options.region, &options.as_of];
+        let texts = [
+            &options.url,
+            &options.endpoint,
+            &options.region,
+            &options.as_of,
+            &options.profile,
+            &options.retry,
+        ];
         if paths.into_iter().any(Option::is_some) || texts.into_iter().any(Option::is_some) {
             let text = "the worker needs named repositories from a file: use --config. To \
                         specify the cluster's nodes, use --cluster";
@@ -200,6 +214,12 @@ impl Place {
         let advice = r#"such as "1h", or "off""#;
         let time = setting("give_way", self.give_way.as_deref(), advice, time_or_off)?;
         Ok(time.unwrap_or(GIVE_WAY_DEFAULT))
+    }
+
+    pub fn retry(&self) -> Result<Duration, Failure> {
+        let time =
+            setting("retry", self.retry.as_deref(), r#"such as "3m", or "off""#, time_or_off)?;
+        Ok(time.unwrap_or(RETRY_DEFAULT))
     }
 
     pub fn is_read_only(&self) -> bool {
@@ -315,56 +335,6 @@ fn text_of(bytes: &[u8]) -> Zeroizing<String> {
     })
 }
 
-const AWS_VARIABLES: [&str; 3] =
-    ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
-
-/// The credentials for S3, from a file or the environment. Never asks a cloud's metadata service,
-/// and never shows a secret.
-pub fn find_credentials(file: Option<&Path>) -> Result<AwsCredential, Failure> {
-    let [id, secret, _] = AWS_VARIABLES;
-    let Some(file) = file else {
-        return gather_credentials(|name| std::env::var(name).ok()).ok_or_else(|| {
-            format!("S3 needs credentials: give a credentials file, or set {id} and {secret}")
-                .into()
-        });
-    };
-    parse_credentials(&read_text(file).map_err(Failure::at(file))?).ok_or_else(|| {
-        let lines = format!("`{id} = …` and `{secret} = …`").to_lowercase();
-        Failure::at(file)(format!(
-            "the file needs the lines {lines}, in [default] if it has several profiles"
-        ))
-    })
-}
-
-fn gather_credentials(value: impl Fn(&str) -> Option<String>) -> Option<AwsCredential> {
-    // The library panics at what can't stand in a header.
-    let is_usable =
-        |text: &String| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
-    let [id, secret, token] = AWS_VARIABLES.map(|name| Some(value(name)?.trim().to_owned()));
-    Some(AwsCredential {
-        key_id: id.filter(is_usable)?,
-        secret_key: secret.filter(|secret| !secret.is_empty())?,
-        token: token.filter(is_usable),
-    })
-}
-
-/// The file of Amazon's tools, or one of variables for a shell.
-fn parse_credentials(text: &str) -> Option<AwsCredential> {
-    let (mut profiles, mut profile) = (BTreeMap::<_, BTreeMap<_, _>>::new(), "default");
-    for line in text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';'])) {
-        if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
-            profile = name.trim();
-        } else if let Some((name, value)) = line.trim_start_matches("export ").split_once('=') {
-            let value = value.split_whitespace().next().unwrap_or_default();
-            let value = value.trim_matches(['"', '\'', '“', '”']);
-            profiles.entry(profile).or_default().insert(name.trim().to_uppercase(), value);
-        }
-    }
-    let only = profiles.values().next().filter(|_| profiles.len() == 1);
-    let values = profiles.get("default").or(only)?;
-    gather_credentials(|name| values.get(name).map(|value| (*value).to_owned()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -423,29 +393,6 @@ mod tests {
             ["", "backups", "file://mnt/a", "file:a", "file:///a#1", "s3:///a", "s3://u:p@b"];
         for text in wrong {
             assert_eq!(Location::parse(text), None, "{text}");
-        }
-    }
-
-    #[test]
-    fn both_kinds_of_credentials_file_are_read() {
-        let read = |text: &str| {
-            parse_credentials(text)
-                .map(|credential| format!("{} {}", credential.key_id, credential.secret_key))
-        };
-        let lines = "aws_access_key_id = id # mine\r\n# note\r\naws_secret_access_key=a/b=\r\n";
-        let other = "[other]\naws_access_key_id = no\naws_secret_access_key = no\n";
-        for text in [
-            lines,
-            &format!("[backup]\n{lines}"),
-            &format!("{other}[default]\n{lines}{other}"),
-            "export AWS_ACCESS_KEY_ID=\"id\"\nexport AWS_SECRET_ACCESS_KEY='a/b='",
-        ] {
-            assert_eq!(read(text).as_deref(), Some("id a/b="), "{text}");
-        }
-        let unusable = lines.replace("= id", "= i\u{1}d");
-        for text in ["", "aws_access_key_id = id", &format!("{other}[backup]\n{lines}"), &unusable]
-        {
-            assert_eq!(read(text), None, "{text}");
         }
     }
 }

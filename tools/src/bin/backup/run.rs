@@ -34,6 +34,10 @@ use crate::session::Session;
 /// Longest that the jobs may take to be given back.
 const STOP_MAX: Duration = Duration::from_secs(5);
 
+/// How long a worker retries a request, unless the file says otherwise. After that the job reports
+/// the problem, frees its slot, and is itself retried.
+const RETRY_DEFAULT: &str = "10s";
+
 /// Characters of a worker's name, as of a host's.
 const NAME_CHARS_MAX: usize = 63;
 
@@ -195,7 +199,9 @@ struct Defined {
 }
 
 impl Defined {
-    fn of(place: Place) -> Result<Self, Failure> {
+    fn of(mut place: Place) -> Result<Self, Failure> {
+        place.retry.get_or_insert_with(|| RETRY_DEFAULT.to_owned());
+        place.retry()?;
         let folder = match place.location()? {
             Location::Folder(path) => Some(Folder(path)),
             Location::S3 { .. } => None,
@@ -221,7 +227,7 @@ impl ballast_worker::Place for Defined {
             let words = |failure: Failure| failure.at_url(&self.place.url).to_string();
             let session = Session::open(&self.place).await.map_err(words)?;
             if purpose == Purpose::Add {
-                session.objects.check_lock().await.map_err(words)?;
+                session.objects.check_bucket().await.map_err(words)?;
             }
             match (&self.folder, purpose) {
                 (Some(folder), Purpose::Add) => folder.keep_reserve(),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use ballast_repository::{
-    Catalog, Claim, Error, Finished, Newest, Repository, SeriesId, System, Terms, Writer,
+    Claim, Error, Finished, Newest, Repository, SeriesId, System, Terms, Writer,
 };
 use ballast_worker::select::{self, Words, name_of};
 
@@ -30,13 +30,13 @@ impl System for Machine {
 pub struct Session {
     pub repository: Repository,
     pub key_file: PathBuf,
-    pub objects: Rc<Objects>,
+    pub objects: Objects,
 }
 
 impl Session {
     pub async fn open(place: &Place) -> Result<Self, Failure> {
-        let (key, objects) = (read_key(&place.key_file)?, Rc::new(Objects::at(place)?));
-        let repository = Repository::open(objects.clone(), Rc::new(Machine), key).await?;
+        let (key, objects) = (read_key(&place.key_file)?, Objects::at(place)?);
+        let repository = Repository::open(objects.store.clone(), Rc::new(Machine), key).await?;
         Ok(Self { repository, key_file: place.key_file.clone(), objects })
     }
 
@@ -87,12 +87,12 @@ impl Session {
     }
 
     /// Commits the writer's changes.
-    pub async fn finish(&self, writer: Writer) -> Result<Catalog, Failure> {
-        let Finished { catalog, not_freed } = writer.finish().await?;
-        if let Some(error) = not_freed {
+    pub async fn finish(&self, writer: Writer) -> Result<Finished, Failure> {
+        let finished = writer.finish().await?;
+        if let Some(error) = &finished.not_freed {
             warn(format!("some space is not freed yet: {error}"));
         }
-        Ok(catalog)
+        Ok(finished)
     }
 }
 

@@ -1,9 +1,8 @@
-//! Versions of objects and their locks: the requests to S3 that the library lacks, what a bucket
-//! must be set to, and the view of it at an earlier time.
+//! The requests to S3 that the library lacks, or whose answers it does not check or pass on: lists,
+//! deletes, versions, locks and the bucket's settings.
 
-use std::collections::VecDeque;
 use std::fmt::Write;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_repository::{Listed, LockTime, Version};
@@ -11,21 +10,25 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{Stream, StreamExt, TryStreamExt, future};
+use futures_util::{Stream, StreamExt, TryStreamExt};
+use hyper::{Method, Response};
 use jiff::Timestamp;
 use md5::{Digest, Md5};
-use object_store::aws::{AwsAuthorizer, AwsCredential};
-use object_store::client::{HttpClient, HttpError, HttpRequest};
-use object_store::{Error, PutResult, Result};
+use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
+use object_store::client::{HttpClient, HttpRequest};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use url::Url;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
-use crate::place::Place;
+use super::error::{Coded, Kind, Result, Retries, S3Error};
+use super::lifecycle::Lifecycle;
 
-/// How often a request is sent while the server is away or busy. The pause doubles each time.
-const TRIES_MAX: u32 = 8;
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const XMLNS: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
+
+/// Single deletes under way together, on a server without the bulk request.
+const DELETES_AT_ONCE: usize = 16;
+
+/// A server without lifecycle rules may always answer that request as if the server were down.
+const LIFECYCLE_RETRY_MAX: Duration = Duration::from_secs(1);
 
 /// The start of 2026. No repository is older, so an id that says so is no time.
 const FIRST_PUT_MS: i64 = 1_767_225_600_000;
@@ -35,13 +38,14 @@ const COMPLIANCE: &str = "COMPLIANCE";
 
 /// A repository's part of a bucket.
 pub struct Bucket {
-    client: HttpClient,
-    credentials: AwsCredential,
-    region: String,
+    pub client: HttpClient,
+    pub credentials: AwsCredentialProvider,
+    pub retries: Retries,
+    pub region: String,
     /// Of the bucket, without a slash at its end.
     pub url: String,
     /// Empty, or with a slash at its end.
-    prefix: String,
+    pub prefix: String,
 }
 
 /// A version, as a list has it.
@@ -53,13 +57,12 @@ pub struct Stored {
     pub version_id: String,
     pub size: u64,
     last_modified: Timestamp,
-    e_tag: Option<String>,
 }
 
 impl Stored {
     /// When it was put, in ms since 1970. SeaweedFS counts the renewal of a lock as a modification,
     /// but begins its ids with the nanoseconds that were left until the end of an `i64`.
-    fn put_ms(&self) -> i64 {
+    pub fn put_ms(&self) -> i64 {
         let (id, modified_ms) = (&self.version_id, self.last_modified.as_millisecond());
         let is_such = id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
         let left = is_such.then(|| i64::from_str_radix(&id[..16], 16).ok()).flatten();
@@ -68,17 +71,46 @@ impl Stored {
     }
 }
 
+/// Which names a list has.
+#[derive(Clone, Copy)]
+pub enum Listing {
+    Current,
+    /// Also the names that are deleted.
+    Versions,
+}
+
+/// A page of either listing.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Page {
+    #[serde(default)]
+    contents: Vec<Current>,
     /// By name, then the newest first.
     #[serde(default)]
     version: Vec<Stored>,
     #[serde(default)]
     common_prefixes: Vec<Folder>,
+    /// Required, so that a proxy's page does not pass for an empty list.
     is_truncated: bool,
+    next_continuation_token: Option<String>,
     next_key_marker: Option<String>,
     next_version_id_marker: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Current {
+    key: String,
+    size: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct DeleteResult {
+    #[serde(default)]
+    deleted: Vec<IgnoredAny>,
+    #[serde(default)]
+    error: Vec<Coded>,
 }
 
 #[derive(Deserialize)]
@@ -118,53 +150,29 @@ pub enum Locking {
     Compliance { days: u32 },
 }
 
-#[derive(Debug, thiserror::Error)]
-enum Failed {
-    #[error(transparent)]
-    Unanswered(#[from] HttpError),
-    #[error("{status} {body}")]
-    Refused { status: String, body: String, may_pass: bool },
-    #[error(
-        "the response is not a valid S3 response ({0}). Check that the store supports object lock"
-    )]
-    Malformed(String),
-    #[error(
-        "the store does not lock this object, which may predate the bucket's versioning. Create \
-         a new repository"
-    )]
-    NotLocked,
-}
-
-impl From<Failed> for Error {
-    fn from(failed: Failed) -> Self {
-        Self::Generic { store: "S3", source: Box::new(failed) }
-    }
-}
-
 impl Bucket {
-    /// At the address that the library uses. The place's endpoint and region have been checked.
-    pub fn at(
-        place: &Place,
-        name: &str,
-        prefix: &str,
-        client: HttpClient,
-        credentials: AwsCredential,
-    ) -> Arc<Self> {
-        let region = place.region.clone().unwrap_or_else(|| "us-east-1".to_owned());
-        let server = match &place.endpoint {
-            Some(endpoint) => Url::parse(endpoint).expect("it was checked").into(),
-            None => format!("https://s3.{region}.amazonaws.com"),
+    /// `None` if the bucket has no rules, or the rules can't be read.
+    pub async fn lifecycle(&self) -> Option<Lifecycle> {
+        let url = format!("{}?lifecycle=", self.url);
+        let time = self.retries.time.min(LIFECYCLE_RETRY_MAX);
+        Retries { time, server: None }.run(|| self.read_once(&url)).await.ok()
+    }
+
+    /// The header `x-amz-expiration` of a small object, if the object exists and has one.
+    pub async fn expiration(&self, name: &str) -> Result<Option<String>> {
+        let url = self.url_of(name);
+        let answer = match self.retries.run(|| self.send_once(Method::GET, &url, None)).await {
+            Err(error) if error.kind == Kind::Missing => return Ok(None),
+            answer => answer?,
         };
-        let url = format!("{}/{name}", server.trim_end_matches('/'));
-        let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
-        Arc::new(Self { client, credentials, region, url, prefix })
+        let header = answer.headers().get("x-amz-expiration");
+        Ok(header.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()))
     }
 
     pub async fn locking(&self) -> Result<Locking> {
+        let is_off = |code: &str| code.contains("LockConfigurationNotFound");
         let rule = match self.read::<Configuration>(&format!("{}?object-lock=", self.url)).await {
-            Err(Failed::Refused { body, .. }) if body.contains("LockConfigurationNotFound") => {
-                return Ok(Locking::Off);
-            }
+            Err(error) if error.code.as_deref().is_some_and(is_off) => return Ok(Locking::Off),
             configuration => configuration?.rule,
         };
         Ok(match rule.and_then(|rule| rule.default_retention) {
@@ -177,11 +185,21 @@ impl Bucket {
         })
     }
 
+    /// The objects whose names begin so, without that beginning.
+    pub fn objects(self: &Arc<Self>, prefix: &str) -> BoxStream<'static, Result<Listed>> {
+        let skipped = self.prefix.len() + prefix.len();
+        let listed = move |Current { key, size }| {
+            Ok(Listed { name: key.get(skipped..).unwrap_or_default().to_owned(), bytes: size })
+        };
+        let pages = self.pages(Listing::Current, prefix, "");
+        pages.map_ok(move |page| stream::iter(page.contents).map(listed)).try_flatten().boxed()
+    }
+
     /// The oldest version of each name that begins so. The markers that deletes leave don't count.
     pub fn first_versions(self: &Arc<Self>, prefix: &str) -> BoxStream<'static, Result<Stored>> {
         let (mut oldest, skipped) = (None::<Stored>, self.prefix.len());
         // A name's versions may go on in the next page.
-        let firsts = self.pages(prefix, "").map_ok(move |page| {
+        let firsts = self.pages(Listing::Versions, prefix, "").map_ok(move |page| {
             let mut firsts = Vec::new();
             for mut version in page.version {
                 version.key = version.key.get(skipped..).unwrap_or_default().to_owned();
@@ -194,26 +212,31 @@ impl Bucket {
         firsts.try_flatten().boxed()
     }
 
-    async fn first_version(self: &Arc<Self>, name: &str) -> Result<Option<Stored>> {
+    pub async fn first_version(self: &Arc<Self>, name: &str) -> Result<Option<Stored>> {
         Ok(self.first_versions(name).try_next().await?.filter(|version| version.key == name))
     }
 
-    /// The names of the folders in a folder, also if all in them is deleted.
-    pub async fn folders(self: &Arc<Self>, folder: &str) -> Result<Vec<String>> {
+    /// The names of the folders in a folder.
+    pub async fn folders(self: &Arc<Self>, listing: Listing, folder: &str) -> Result<Vec<String>> {
         let name =
             |folder: &Folder| Some(folder.prefix.strip_suffix('/')?.rsplit('/').next()?.to_owned());
-        let pages = self.pages(&format!("{folder}/"), "&delimiter=%2F");
+        let pages = self.pages(listing, &folder_prefix(folder), "&delimiter=%2F");
         let names = pages.map_ok(|page| page.common_prefixes.iter().filter_map(name).collect());
         names.try_concat().await
     }
 
     fn pages(
         self: &Arc<Self>,
+        listing: Listing,
         prefix: &str,
         more: &str,
     ) -> impl Stream<Item = Result<Page>> + use<> {
         let prefix = escaped(&format!("{}{prefix}", self.prefix));
-        let (bucket, url) = (self.clone(), format!("{}?versions=&prefix={prefix}{more}", self.url));
+        let request = match listing {
+            Listing::Current => "list-type=2",
+            Listing::Versions => "versions=",
+        };
+        let (bucket, url) = (self.clone(), format!("{}?{request}&prefix={prefix}{more}", self.url));
         stream::try_unfold(Some(String::new()), move |markers| {
             let (bucket, url) = (bucket.clone(), url.clone());
             async move {
@@ -221,15 +244,13 @@ impl Bucket {
                 let page: Page = bucket.read(&format!("{url}{markers}")).await?;
                 let marker = |name, value: &Option<String>| match value.as_deref() {
                     None | Some("") => String::new(),
-                    Some(value) => format!("&{name}-marker={}", escaped(value)),
+                    Some(value) => format!("&{name}={}", escaped(value)),
                 };
-                let next = marker("key", &page.next_key_marker)
-                    + &marker("version-id", &page.next_version_id_marker);
+                let next = marker("continuation-token", &page.next_continuation_token)
+                    + &marker("key-marker", &page.next_key_marker)
+                    + &marker("version-id-marker", &page.next_version_id_marker);
                 if page.is_truncated && (next.is_empty() || next == markers) {
-                    return Err(Failed::Malformed(
-                        "the listing does not advance to the next page".to_owned(),
-                    )
-                    .into());
+                    return Err(malformed("the listing does not advance to the next page"));
                 }
                 let next = page.is_truncated.then_some(next);
                 Ok(Some((page, next)))
@@ -237,23 +258,62 @@ impl Bucket {
         })
     }
 
+    /// Deletes those of the objects that exist, at most a thousand.
+    pub async fn delete(self: Arc<Self>, names: Vec<String>) -> Result<()> {
+        match self.retries.run(|| self.delete_together(&names)).await {
+            Err(error) if error.kind == Kind::Unsupported => {}
+            ended => return ended,
+        }
+        let deletes = stream::iter(names).map(move |name| {
+            let bucket = self.clone();
+            async move {
+                match bucket.change(Method::DELETE, &bucket.url_of(&name), None).await {
+                    Err(error) if error.kind != Kind::Missing => Err(error),
+                    _ => Ok(()),
+                }
+            }
+        });
+        deletes.buffer_unordered(DELETES_AT_ONCE).try_collect().await
+    }
+
+    async fn delete_together(&self, names: &[String]) -> Result<()> {
+        let mut body = format!("<Delete xmlns=\"{XMLNS}\">");
+        for name in names {
+            let key = quick_xml::escape::escape(format!("{}{name}", self.prefix));
+            write!(body, "<Object><Key>{key}</Key></Object>").expect("a string takes all");
+        }
+        body += "</Delete>";
+        let url = format!("{}?delete=", self.url);
+        let DeleteResult { deleted, error } =
+            decode(self.send_once(Method::POST, &url, Some(&body)).await?)?;
+        if deleted.is_empty() && error.is_empty() {
+            return Err(malformed("the result of a delete names no object"));
+        }
+        let mut errors = error.into_iter().map(|coded| S3Error::coded(coded, Kind::Refused));
+        errors.find(|error| error.kind != Kind::Missing).map_or(Ok(()), Err)
+    }
+
     /// Locks a version until that time, unless it is locked for longer.
     pub async fn keep(&self, version: &Version, until_ms: u64) -> Result<()> {
-        let key = escaped(&format!("{}{}", self.prefix, version.name)).replace("%2F", "/");
-        let url = format!("{}/{key}?retention=&versionId={}", self.url, escaped(&version.id));
+        let url =
+            format!("{}?retention=&versionId={}", self.url_of(&version.name), escaped(&version.id));
         let until = Timestamp::from_second(until_ms.div_ceil(1000) as i64);
         let until = until.expect("a lock's time has a limit");
         let body = format!(
-            "<Retention xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Mode>{COMPLIANCE}</Mode>\
+            "<Retention xmlns=\"{XMLNS}\"><Mode>{COMPLIANCE}</Mode>\
              <RetainUntilDate>{until}</RetainUntilDate></Retention>"
         );
-        let failed = match self.send(&url, Some(body)).await {
+        let failed = match self.change(Method::PUT, &url, Some(&body)).await {
             // For an object from before the versioning, SeaweedFS says yes and does nothing.
-            Ok(_) if version.id == "null" => Failed::NotLocked,
-            Ok(_) => return Ok(()),
-            // That is also the answer if the lock would become shorter.
-            Err(refused @ Failed::Refused { may_pass: false, .. }) => refused,
-            Err(failed) => return Err(failed.into()),
+            Ok(()) if version.id == "null" => S3Error::new(
+                Kind::Refused,
+                "the store does not lock this object, which may predate the bucket's versioning. \
+                 Create a new repository",
+            ),
+            Ok(()) => return Ok(()),
+            Err(failed) if failed.may_pass() => return Err(failed),
+            // A refusal is also the answer if the lock would become shorter.
+            Err(refused) => refused,
         };
         match self.read(&url).await {
             Ok(Retention { mode: Some(mode), retain_until_date: Some(date), .. })
@@ -261,48 +321,73 @@ impl Bucket {
             {
                 Ok(())
             }
-            Ok(_) | Err(Failed::Refused { may_pass: false, .. }) => Err(failed.into()),
-            Err(other) => Err(other.into()),
+            Err(other) if other.may_pass() => Err(other),
+            _ => Err(failed),
         }
     }
 
-    async fn read<T: DeserializeOwned>(&self, url: &str) -> Result<T, Failed> {
-        let body = self.send(url, None).await?;
-        quick_xml::de::from_reader(&body[..]).map_err(|error| Failed::Malformed(error.to_string()))
+    fn url_of(&self, name: &str) -> String {
+        let key = escaped(&format!("{}{name}", self.prefix)).replace("%2F", "/");
+        format!("{}/{key}", self.url)
     }
 
-    /// With a body it is a PUT. Each of these requests may be repeated.
-    async fn send(&self, url: &str, body: Option<String>) -> Result<Bytes, Failed> {
-        for pause in (0..TRIES_MAX - 1).map(|doublings| FIRST_PAUSE * (1 << doublings)) {
-            match self.send_once(url, body.clone()).await {
-                Err(Failed::Unanswered(_) | Failed::Refused { may_pass: true, .. }) => {}
-                ended => return ended,
-            }
-            tokio::time::sleep(pause).await;
-        }
-        self.send_once(url, body).await
+    async fn read<T: DeserializeOwned>(&self, url: &str) -> Result<T> {
+        self.retries.run(|| self.read_once(url)).await
     }
 
-    async fn send_once(&self, url: &str, body: Option<String>) -> Result<Bytes, Failed> {
-        let sum = body.as_ref().map(|body| STANDARD.encode(Md5::digest(body)));
-        let mut request = HttpRequest::new(body.unwrap_or_default().into());
-        let too_long = |_| Failed::Malformed("an object name is too long for a request".to_owned());
-        *request.uri_mut() = url.parse().map_err(too_long)?;
-        if let Some(sum) = sum {
-            *request.method_mut() = "PUT".parse().expect("it is a method");
-            request.headers_mut().insert("content-md5", sum.parse().expect("it is base64"));
-        }
-        let signer = AwsAuthorizer::new(&self.credentials, "s3", &self.region);
-        signer.try_authorize(&mut request, None).expect("AWS-LC is built in");
-        let answer = self.client.execute(request).await?;
-        let (status, body) = (answer.status(), answer.into_body().bytes().await?);
-        if status.is_success() {
-            return Ok(body);
-        }
-        let may_pass = matches!(status.as_u16(), 408 | 429 | 500 | 502..=504);
-        let body = String::from_utf8_lossy(&body).into_owned();
-        Err(Failed::Refused { status: status.to_string(), body, may_pass })
+    async fn read_once<T: DeserializeOwned>(&self, url: &str) -> Result<T> {
+        decode(self.send_once(Method::GET, url, None).await?)
     }
+
+    /// S3 answers such a request without a body, unlike a proxy that has not passed the request on.
+    async fn change(&self, method: Method, url: &str, body: Option<&str>) -> Result<()> {
+        let attempt = || async {
+            let answer = self.send_once(method.clone(), url, body).await?;
+            answer.body().trim_ascii().is_empty().ok_or_else(|| malformed("it has a body"))
+        };
+        self.retries.run(attempt).await
+    }
+
+    async fn send_once(
+        &self,
+        method: Method,
+        url: &str,
+        body: Option<&str>,
+    ) -> Result<Response<Bytes>> {
+        let mut request = HttpRequest::new(body.unwrap_or_default().to_owned().into());
+        let too_long = |_| S3Error::new(Kind::Refused, "an object name is too long for a request");
+        (*request.method_mut(), *request.uri_mut()) = (method, url.parse().map_err(too_long)?);
+        if let Some(body) = body {
+            let sum = STANDARD.encode(Md5::digest(body)).parse().expect("it is base64");
+            request.headers_mut().insert("content-md5", sum);
+            let xml = "application/xml".parse().expect("it is ASCII");
+            request.headers_mut().insert("content-type", xml);
+        }
+        let credentials = self.credentials.get_credential().await?;
+        AwsAuthorizer::new(&credentials, "s3", &self.region).try_authorize(&mut request, None)?;
+        let (head, body) = self.client.execute(request).await?.into_parts();
+        let body = body.bytes().await?;
+        let content_type = head.headers.get("content-type");
+        let is_page = content_type.is_some_and(|value| value.as_bytes().starts_with(b"text/html"));
+        match head.status.is_success() {
+            true if is_page && !body.is_empty() => Err(malformed("it is a web page")),
+            true => Ok(Response::from_parts(head, body)),
+            false => Err(S3Error::answered(head.status, &String::from_utf8_lossy(&body))),
+        }
+    }
+}
+
+fn decode<T: DeserializeOwned>(answer: Response<Bytes>) -> Result<T> {
+    quick_xml::de::from_reader(&answer.body()[..]).map_err(|error| malformed(&error.to_string()))
+}
+
+fn malformed(why: &str) -> S3Error {
+    S3Error::new(Kind::Malformed, &format!("the response is not a valid S3 response ({why})"))
+}
+
+/// How the names in a folder begin. The empty name is the top.
+pub fn folder_prefix(folder: &str) -> String {
+    if folder.is_empty() { String::new() } else { format!("{folder}/") }
 }
 
 /// As S3's signatures need it.
@@ -315,9 +400,6 @@ fn escaped(text: &str) -> String {
         escaped
     })
 }
-
-/// Names whose versions a view remembers: twice the packs that a reader has open.
-const REMEMBERED_MAX: usize = 256;
 
 /// What the user must change, if the bucket does not lock new objects for long enough.
 pub fn complaint(found: Locking, time: LockTime) -> Option<String> {
@@ -336,74 +418,14 @@ pub fn complaint(found: Locking, time: LockTime) -> Option<String> {
     ))
 }
 
-/// A writer's next names can be foreseen, and a view would read what a stranger has put there
-/// first. A put that was repeated has left the same bytes twice.
-pub async fn check_is_first(bucket: &Arc<Bucket>, name: &str, put: PutResult) -> Result<()> {
-    let is_same = |one: Option<&str>, other: Option<&str>| {
-        one.zip(other).is_some_and(|(one, other)| one.trim_matches('"') == other.trim_matches('"'))
-    };
-    let is_ours = |first: Stored| {
-        is_same(Some(&first.version_id), put.version.as_deref())
-            || is_same(first.e_tag.as_deref(), put.e_tag.as_deref())
-    };
-    let problem = match bucket.first_version(name).await?.map(is_ours) {
-        Some(true) => return Ok(()),
-        Some(false) => {
-            "another client has already written an object with this name. Change the credentials"
-        }
-        None => "the store lists no version of the object, so it cannot lock backups",
-    };
-    Err(Error::Generic { store: "S3", source: problem.into() })
-}
-
-/// The first version of each name that was put before some time. Deletes don't count: a backup may
-/// have been built on a pack that a stranger had just deleted.
-pub struct View {
-    pub bucket: Arc<Bucket>,
-    before_ms: i64,
-    /// A pack is read in many requests. A list of all packs would not be bounded.
-    remembered: Mutex<VecDeque<Stored>>,
-}
-
-impl View {
-    pub fn new(bucket: Arc<Bucket>, before_ms: i64) -> Self {
-        Self { bucket, before_ms, remembered: Mutex::default() }
-    }
-
-    fn has(&self, version: &Stored) -> bool {
-        version.put_ms() < self.before_ms
-    }
-
-    pub async fn version_of(&self, name: &str) -> Result<Option<Stored>> {
-        let remembered = || self.remembered.lock().expect("nobody panics with it");
-        if let Some(known) = remembered().iter().find(|version| version.key == name) {
-            return Ok(Some(known.clone()));
-        }
-        let found = self.bucket.first_version(name).await?.filter(|version| self.has(version));
-        let mut remembered = remembered();
-        remembered.truncate(REMEMBERED_MAX - 1);
-        found.iter().for_each(|version| remembered.push_front(version.clone()));
-        Ok(found)
-    }
-
-    pub fn list(self: Arc<Self>, folder: &str) -> BoxStream<'static, Result<Listed>> {
-        let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
-        let versions = self.bucket.first_versions(&prefix);
-        let listed = move |version: Stored| {
-            let name = version.key.strip_prefix(&prefix).filter(|_| self.has(&version));
-            future::ok(name.map(|name| Listed { name: name.to_owned(), bytes: version.size }))
-        };
-        versions.try_filter_map(listed).boxed()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::{BufRead, BufReader, Write};
     use std::net::TcpListener;
 
-    use object_store::ClientOptions;
+    use object_store::aws::AwsCredential;
     use object_store::client::{HttpConnector, ReqwestConnector};
+    use object_store::{ClientOptions, StaticCredentialProvider};
 
     use super::*;
 
@@ -415,7 +437,7 @@ mod tests {
         let (tell, told) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             for ((status, body), stream) in answers.into_iter().zip(listener.incoming().flatten()) {
-                let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+                let lines = BufReader::new(&stream).lines().map(|line| line.unwrap());
                 tell.send(lines.take_while(|line| !line.is_empty()).collect::<String>()).unwrap();
                 let head = format!("connection: close\r\ncontent-length: {}", body.len());
                 write!(&stream, "HTTP/1.1 {status} X\r\n{head}\r\n\r\n{body}").unwrap();
@@ -423,9 +445,11 @@ mod tests {
         });
         let options = ClientOptions::new().with_allow_http(true);
         let (key_id, secret_key) = ("made-up".to_owned(), "made-up".to_owned());
+        let keys = AwsCredential { key_id, secret_key, token: None };
         let bucket = Bucket {
             client: ReqwestConnector::default().connect(&options).unwrap(),
-            credentials: AwsCredential { key_id, secret_key, token: None },
+            credentials: Arc::new(StaticCredentialProvider::new(keys)),
+            retries: Retries { time: Duration::from_mins(1), server: None },
             region: "us-east-1".to_owned(),
             url,
             prefix: "a b/".to_owned(),
@@ -480,6 +504,13 @@ mod tests {
                 against(&script, async |bucket| bucket.keep(&version, 1_800_000_000_000).await);
             assert_eq!(kept.is_ok(), is_kept, "{mode} {year}: {kept:?}");
         }
+    }
+
+    #[test]
+    fn a_proxys_answer_renews_no_lock() {
+        let version = Version { name: "x".to_owned(), id: "1".to_owned(), bytes: 1 };
+        let script = [("PUT ", 200, "Back soon"), ("PUT ", 200, "")];
+        against(&script, async |bucket| bucket.keep(&version, 1_800_000_000_000).await).unwrap();
     }
 
     #[test]
