@@ -16,6 +16,7 @@ pub mod commits;
 pub mod disk;
 pub mod filesystem;
 pub mod guide;
+pub mod hostile_s3;
 pub mod http;
 pub mod kubernetes;
 pub mod machine;

@@ -3,6 +3,7 @@
 mod faults;
 mod format;
 mod guide;
+mod hostile;
 mod images;
 mod jobs;
 mod lock;
