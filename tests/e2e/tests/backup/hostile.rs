@@ -290,6 +290,8 @@ fn space_is_reported_as_freed_only_if_every_object_was_deleted() {
     delete_in_vain(shell, &server, "AccessDenied");
 
     server.set(|bucket| bucket.undeletable = None);
+    shell.run("ballast-backup delete db@unfinished");
+    assert_eq!(server.stored(PACKS), [""; 0]);
     shell.run("ballast-backup import db a");
     ends(shell, "ballast-backup delete db@all --now", 0, "Freed 1.0 MiB");
     assert_eq!(server.stored(PACKS), [""; 0]);
@@ -413,6 +415,11 @@ fn a_harmful_rule_that_appears_later_stops_imports_but_no_export() {
         ends(shell, "ballast-backup import db a", 1, rule.id);
         ends(shell, "ballast-backup key add new.key", 1, rule.id);
         is_of(shell, "db@1", "a");
+    }
+    for status in [404, 502, 200] {
+        server.fail(Fault::Proxy(status), only(Kind::Lifecycle, ""));
+        ends(shell, "ballast-backup import db a --retry off", 1, "cannot read the lifecycle rules");
+        server.heal();
     }
     assert_only_read(&server);
 

@@ -32,7 +32,10 @@ pub async fn delete(session: &Session, asked: &Delete) -> Result<Outcome, Failur
             "The next backup depends on the deleted data, so the space is freed after that backup."
                 .to_owned()
         }
-        (true, false) if not_freed.is_some() => "The space is not freed yet.".to_owned(),
+        (true, false) if not_freed.is_some() => format!(
+            "The space is not freed yet. To try again, run `ballast-backup delete \
+             {name}@unfinished`."
+        ),
         (true, false) if session.objects.keeps_versions() => format!(
             "The bucket keeps {} as noncurrent versions, until a lifecycle rule removes them.",
             show_size(before - stored(&catalog))

@@ -3,7 +3,6 @@
 
 use std::fmt::Write;
 use std::sync::Arc;
-use std::time::Duration;
 
 use ballast_repository::{Listed, LockTime, Version};
 use base64::Engine;
@@ -26,9 +25,6 @@ const XMLNS: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
 /// Single deletes under way together, on a server without the bulk request.
 const DELETES_AT_ONCE: usize = 16;
-
-/// A server without lifecycle rules may always answer that request as if the server were down.
-const LIFECYCLE_RETRY_MAX: Duration = Duration::from_secs(1);
 
 /// The start of 2026. No repository is older, so an id that says so is no time.
 const FIRST_PUT_MS: i64 = 1_767_225_600_000;
@@ -151,11 +147,13 @@ pub enum Locking {
 }
 
 impl Bucket {
-    /// `None` if the bucket has no rules, or the rules can't be read.
-    pub async fn lifecycle(&self) -> Option<Lifecycle> {
-        let url = format!("{}?lifecycle=", self.url);
-        let time = self.retries.time.min(LIFECYCLE_RETRY_MAX);
-        Retries { time, server: None }.run(|| self.read_once(&url)).await.ok()
+    /// No rules if the request is refused: the bucket has none, the server knows no rules, or the
+    /// credentials lack the permission.
+    pub async fn lifecycle(&self) -> Result<Lifecycle> {
+        match self.read(&format!("{}?lifecycle=", self.url)).await {
+            Err(error) if !error.may_pass() => Ok(Lifecycle::default()),
+            rules => rules,
+        }
     }
 
     /// The header `x-amz-expiration` of a small object, if the object exists and has one.
@@ -332,11 +330,7 @@ impl Bucket {
     }
 
     async fn read<T: DeserializeOwned>(&self, url: &str) -> Result<T> {
-        self.retries.run(|| self.read_once(url)).await
-    }
-
-    async fn read_once<T: DeserializeOwned>(&self, url: &str) -> Result<T> {
-        decode(self.send_once(Method::GET, url, None).await?)
+        self.retries.run(|| async { decode(self.send_once(Method::GET, url, None).await?) }).await
     }
 
     /// S3 answers such a request without a body, unlike a proxy that has not passed the request on.
@@ -367,14 +361,22 @@ impl Bucket {
         AwsAuthorizer::new(&credentials, "s3", &self.region).try_authorize(&mut request, None)?;
         let (head, body) = self.client.execute(request).await?.into_parts();
         let body = body.bytes().await?;
-        let content_type = head.headers.get("content-type");
-        let is_page = content_type.is_some_and(|value| value.as_bytes().starts_with(b"text/html"));
         match head.status.is_success() {
-            true if is_page && !body.is_empty() => Err(malformed("it is a web page")),
+            true if is_web_page(&body) => Err(malformed("it is a web page")),
             true => Ok(Response::from_parts(head, body)),
             false => Err(S3Error::answered(head.status, &String::from_utf8_lossy(&body))),
         }
     }
+}
+
+/// Such a page may be valid XML, and would then pass for an answer that has no entries.
+fn is_web_page(body: &[u8]) -> bool {
+    let begins = |tag: &[u8]| {
+        body.trim_ascii_start()
+            .get(..tag.len())
+            .is_some_and(|start| start.eq_ignore_ascii_case(tag))
+    };
+    begins(b"<html") || begins(b"<!doctype html")
 }
 
 fn decode<T: DeserializeOwned>(answer: Response<Bytes>) -> Result<T> {
@@ -422,6 +424,7 @@ pub fn complaint(found: Locking, time: LockTime) -> Option<String> {
 mod tests {
     use std::io::{BufRead, BufReader, Write};
     use std::net::TcpListener;
+    use std::time::Duration;
 
     use object_store::aws::AwsCredential;
     use object_store::client::{HttpConnector, ReqwestConnector};

@@ -131,8 +131,9 @@ fn parse(
         return Err(match profiles.is_empty() {
             true => format!("the file {needs}"),
             false => format!(
-                "the file has no profile [{name}]. Choose a profile with `profile`, --profile or \
-                 AWS_PROFILE"
+                "the file has no profile [{name}]. Choose one of {:?} with `profile`, --profile \
+                 or AWS_PROFILE",
+                Vec::from_iter(profiles.keys())
             ),
         });
     };
@@ -163,16 +164,27 @@ fn profiles(text: &str) -> Result<BTreeMap<String, Profile>, String> {
                 current = section;
             }
             for (name, value) in entries {
-                let name = name.trim_start_matches("export ").trim().to_uppercase();
-                // Otherwise `prod] # a=b`, a header with a slip, would pass for an assignment.
-                let value = value.filter(|_| !name.contains(['[', ']'])).ok_or_else(unclear)?;
-                let value = value.split_whitespace().next().unwrap_or_default();
-                let value = value.trim_matches(['"', '\'', '“', '”']).to_owned();
+                let (name, value) = assignment(&name, value.as_deref()).ok_or_else(unclear)?;
                 profiles.entry(current.clone()).or_default().push((number, name, value));
             }
         }
     }
     Ok(profiles)
+}
+
+/// The name in upper case, and the value without quotes and comment. `None` if the line is unclear.
+fn assignment(written: &str, value: Option<&str>) -> Option<(String, String)> {
+    let written = written.trim_start_matches("export ").trim();
+    let name = written.to_uppercase();
+    let (word, rest) = value?.split_once(char::is_whitespace).unwrap_or((value?, ""));
+    // `prod] # a=b` is a header with a slip, and `A=1; B=2` would hide a key.
+    let hides_more = !rest.trim_start().starts_with(['#', ';']) && rest.contains('=');
+    if name.contains(['[', ']']) || (hides_more && KEY_VARIABLES.contains(&name.as_str())) {
+        return None;
+    }
+    // Only a shell's variables are written in upper case, and there a semicolon ends the command.
+    let word = if written == name { word.trim_end_matches(';') } else { word };
+    Some((name, word.trim_matches(['"', '\'', '“', '”']).to_owned()))
 }
 
 #[cfg(test)]
@@ -197,6 +209,7 @@ mod tests {
             &format!("[backup]\n{lines}"),
             &format!("[other]\n{OTHER}[default]\n{lines}[more]\n{OTHER}"),
             &lines.replacen(" =", ":", 1),
+            "AWS_ACCESS_KEY_ID=id; export AWS_ACCESS_KEY_ID\nAWS_SECRET_ACCESS_KEY='a/#;:b=';",
             "export AWS_ACCESS_KEY_ID=\"id\"\nexport AWS_SECRET_ACCESS_KEY='a/#;:b='",
         ] {
             assert_eq!(chosen(text, None, None), "id a/#;:b= None", "{text}");
@@ -224,6 +237,7 @@ mod tests {
             ("[prod", "line 4 is neither"),
             ("prod]", "line 4 is neither"),
             ("prod] # owner: ops", "line 4 is neither"),
+            ("AWS_SESSION_TOKEN=hunter2; AWS_ACCESS_KEY_ID=id", "line 4 is neither"),
             ("hunter2", "line 4 is neither"),
             ("[default]", "line 5: the profile [default] has a second AWS_ACCESS_KEY_ID"),
         ] {

@@ -102,7 +102,9 @@ impl S3 {
         let announced = bucket.expiration(Repository::LABEL).await;
         let announced =
             announced.map_err(failed("read", Repository::LABEL)).map_err(Error::Store)?;
-        let of_rules = bucket.lifecycle().await.and_then(|rules| rules.complaint(&bucket.prefix));
+        let rules =
+            bucket.lifecycle().await.map_err(failed("read the lifecycle rules of", &bucket.url));
+        let of_rules = rules.map_err(Error::Store)?.complaint(&bucket.prefix);
         if let Some(text) = of_rules.or(announced.as_deref().map(lifecycle::complaint_about_header))
         {
             return Err(text.into());
