@@ -135,6 +135,10 @@ fn named(error: io::Error) -> io::Error {
             "not permitted. Allow io_uring in the seccomp profile, and set the sysctl \
              kernel.io_uring_disabled to 0"
         }
+        Some(libc::EACCES) => {
+            "denied by a security module, probably SELinux. Allow io_uring in the policy, or give \
+             the container the SELinux type spc_t"
+        }
         Some(libc::ENOSYS) => {
             "not available. Allow io_uring in the seccomp profile (the default profile of Podman \
              and CRI-O blocks io_uring), and use Linux 5.15 or later"
@@ -349,5 +353,11 @@ mod tests {
             let said = named(io::Error::from_raw_os_error(errno)).to_string();
             assert!(said.contains("seccomp"), "{said}");
         }
+    }
+
+    #[test]
+    fn a_denied_ring_names_selinux() {
+        let said = named(io::Error::from_raw_os_error(libc::EACCES)).to_string();
+        assert!(said.contains("SELinux"), "{said}");
     }
 }
