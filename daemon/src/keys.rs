@@ -1,14 +1,14 @@
 //! A node's wrapping keys: follows their folder, and has Vault decrypt the files that it has
 //! encrypted. Notices when a restart would lose a key. Never keeps the node from starting.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ballast_secure::AUDIT;
 use ballast_secure::at_rest::{
-    KeyFile, KeyFileError, KeyText, Keyring, WrappingKey, read_key_folder,
+    KeyFile, KeyFileError, KeyProblem, KeyText, Keyring, WrappingKey, read_key_folder,
 };
 use ballast_secure::limits::REREAD_SECONDS;
 use serde::Deserialize;
@@ -21,9 +21,6 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// How long Vault may be out before a key in memory counts as a problem: enough for a restart.
 const OUTAGE_PATIENCE: Duration = Duration::from_mins(5);
-
-/// Begins the problem of a file whose key is still in memory.
-const ONLY_IN_MEMORY: &str = "a restart would lose a key: ";
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -53,6 +50,11 @@ struct Failure {
     error: KeyFileError,
     /// How long the failure may last unreported, if the file's key is in memory.
     patience: Duration,
+}
+
+fn problem(error: impl ToString, held: Option<&Held>) -> KeyProblem {
+    let only_in_memory = held.map(|held| held.key.id().clone());
+    KeyProblem { message: error.to_string(), only_in_memory }
 }
 
 struct Follower {
@@ -92,23 +94,31 @@ impl Follower {
         let (mut known, mut problems) = (BTreeMap::new(), Vec::new());
         let files = read_key_folder(&self.dir).unwrap_or_else(|error| {
             known = self.known.clone();
-            let tag = if self.known.is_empty() { "" } else { ONLY_IN_MEMORY };
-            problems.push(format!("{tag}{error}"));
+            problems.extend(self.known.values().map(|held| problem(&error, Some(held))));
+            problems.extend(self.known.is_empty().then(|| problem(&error, None)));
             Vec::new()
         });
+        let mut loaded = BTreeSet::new();
         for file in files {
             let file = match file {
                 Ok(file) => file,
                 Err(error) => {
-                    problems.push(error.to_string());
+                    problems.push(problem(error, None));
                     continue;
                 }
             };
             let held = match self.load(&file, &mut vault_error) {
-                Ok(held) => Some(held),
+                Ok(held) => {
+                    loaded.insert(held.key.id().fingerprint);
+                    Some(held)
+                }
                 Err(failure) => self.keep(&file, failure, &mut problems),
             };
             known.extend(held.map(|held| (file.path, held)));
+        }
+        for problem in &mut problems {
+            // Another file may hold the same key.
+            problem.only_in_memory.take_if(|key| loaded.contains(&key.fingerprint));
         }
         self.tell(&known, &problems);
         self.ring.set(known.values().map(|held| held.key.clone()).collect(), problems);
@@ -150,23 +160,28 @@ impl Follower {
     }
 
     /// The last key of a file that gives none now. Adds the problem once its patience has run out.
-    fn keep(&self, file: &KeyFile, failure: Failure, problems: &mut Vec<String>) -> Option<Held> {
+    fn keep(
+        &self,
+        file: &KeyFile,
+        failure: Failure,
+        problems: &mut Vec<KeyProblem>,
+    ) -> Option<Held> {
         let Failure { error, patience } = failure;
         let Some(last) = self.known.get(&file.path) else {
-            problems.push(error.to_string());
+            problems.push(problem(error, None));
             return None;
         };
         let now = (self.clock)();
         let report_at = last.report_at.map_or(now + patience, |at| at.min(now + patience));
         if report_at <= now {
-            problems.push(format!("{ONLY_IN_MEMORY}{error}"));
+            problems.push(problem(error, Some(last)));
         } else if last.report_at.is_none() {
             tracing::info!(%error, "cannot check a key with Vault, and will try again");
         }
         Some(Held { report_at: Some(report_at), ..last.clone() })
     }
 
-    fn tell(&self, known: &BTreeMap<PathBuf, Held>, problems: &[String]) {
+    fn tell(&self, known: &BTreeMap<PathBuf, Held>, problems: &[KeyProblem]) {
         for (these, others, what) in [(known, &self.known, "read"), (&self.known, known, "gone")] {
             let ids = these.values().map(|held| held.key.id());
             for key in ids.filter(|id| others.values().all(|other| other.key.id() != *id)) {
@@ -176,7 +191,11 @@ impl Follower {
         }
         let told = self.ring.problems();
         for problem in problems.iter().filter(|problem| !told.contains(problem)) {
-            tracing::warn!(problem, "cannot load a key from a file in keys.dir");
+            tracing::warn!(
+                problem = problem.message.as_str(),
+                only_in_memory = problem.only_in_memory.is_some(),
+                "cannot load a key from a file in keys.dir"
+            );
         }
     }
 }
@@ -207,16 +226,42 @@ mod tests {
     use super::*;
     use crate::vault::mock::{Model, Server, refusal, table};
 
+    /// The problems, a line each.
+    fn lines(ring: &Keyring) -> String {
+        Vec::from_iter(ring.problems().into_iter().map(|problem| problem.message)).join("\n")
+    }
+
+    /// For each problem, the version of the key that a restart would lose.
+    fn at_risk(ring: &Keyring) -> Vec<Option<u32>> {
+        let keys = ring.problems().into_iter().map(|problem| problem.only_in_memory);
+        keys.map(|key| key.map(|key| key.version)).collect()
+    }
+
+    #[test]
+    fn a_restart_loses_no_key_that_another_file_holds() {
+        let scratch = tempfile::tempdir().unwrap();
+        let dir = scratch.path().join("keys");
+        let (_, first) = write_new_key(&dir, "a").unwrap();
+        fs::copy(&first, dir.join("copy.1")).unwrap();
+        let keys = KeysTable { dir, vault: None };
+        let mut follower = Follower::new(keys, Arc::default(), Arc::new(Instant::now));
+        follower.reread(None);
+        fs::write(&first, "ab").unwrap();
+        follower.reread(None);
+        assert_eq!(at_risk(&follower.ring), [None]);
+    }
+
     #[test]
     fn a_key_outlasts_a_broken_file_but_not_a_removed_one() {
         let scratch = tempfile::tempdir().unwrap();
         let dir = scratch.path().join("keys");
         let keys = KeysTable { dir: dir.clone(), vault: None };
-        let mut follower = Follower::new(keys, Arc::default(), Arc::new(Instant::now));
+        let ring = Arc::new(Keyring::default());
+        let mut follower = Follower::new(keys, ring.clone(), Arc::new(Instant::now));
         let mut state = || {
             follower.reread(None);
             let keys = Vec::from_iter(follower.ring.keys().iter().map(|key| key.id().to_string()));
-            (keys, follower.ring.problems().join("\n"))
+            (keys, lines(&follower.ring))
         };
         assert_eq!(state(), (Vec::<String>::new(), String::new()), "without the folder");
         let (_, first) = write_new_key(&dir, "a").unwrap();
@@ -232,8 +277,7 @@ mod tests {
             broken.1.contains("holds no key") && broken.1.contains("[keys.vault]"),
             "{broken:?}"
         );
-        let tagged = Vec::from_iter(broken.1.lines().map(|line| line.starts_with(ONLY_IN_MEMORY)));
-        assert_eq!(tagged, [true, false], "only the first file has given a key");
+        assert_eq!(at_risk(&ring), [Some(1), None], "only the first file has given a key");
         assert_eq!(write_new_key(&dir, "b"), Err(KeyFileError::InVault(dir.join("b.1"))));
         fs::remove_file(&first).unwrap();
         assert_eq!(state().0, ["a.2"]);
@@ -290,7 +334,7 @@ mod tests {
             self.vault().now += seconds;
             self.follower.tick();
             assert_eq!(self.follower.ring.keys().len(), 2);
-            self.follower.ring.problems().join("\n")
+            lines(&self.follower.ring)
         }
 
         #[track_caller]
@@ -303,7 +347,8 @@ mod tests {
         #[track_caller]
         fn reports(&mut self, seconds: u64, words: &str) {
             let problems = self.after(seconds);
-            assert!(problems.starts_with(ONLY_IN_MEMORY) && problems.contains(words), "{problems}");
+            assert!(problems.contains(words), "{problems}");
+            assert!(at_risk(&self.follower.ring).iter().all(Option::is_some), "{problems}");
         }
 
         fn count(&self, path: &str) -> usize {

@@ -4,12 +4,13 @@
 //! expire by timeout. Histograms are updated as events happen. Metrics from a shard's thread carry
 //! the shard number as a label; process-wide metrics do not.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ballast_block::attributes::Limits;
-use ballast_block::{GroupId, NodeId, ShardId};
+use ballast_block::{GroupId, NodeId, ReplicaId, ShardId};
 use ballast_control::Server;
 use ballast_env::linux::CountingAllocator;
 use ballast_node::admin::load::{self, BUCKET_BOUNDS_US, CommandsV1, VolumeLoadV1};
@@ -107,7 +108,10 @@ impl Metrics {
         node: impl FnOnce() -> NodeId,
         security: &Security,
     ) -> String {
-        let times = futures_util::future::join_all(shards.iter().map(collect)).await;
+        let without_key = Arc::new(self.status.replicas_without_key());
+        let collected =
+            Vec::from_iter(shards.iter().map(|shard| collect(shard, without_key.clone())));
+        let times = futures_util::future::join_all(collected).await;
         let labels = [
             ("version", env!("CARGO_PKG_VERSION").to_owned()),
             ("cluster", self.cluster.clone()),
@@ -137,9 +141,9 @@ fn collect_security(security: &Security) {
 }
 
 /// Sets the shard's gauges and counters, and returns the series that the library does not keep.
-async fn collect(shard: &Shard) -> Vec<Series> {
-    let collected = shard.ask(async |node| {
-        node.admin().collect_metrics();
+async fn collect(shard: &Shard, without_key: Arc<BTreeSet<ReplicaId>>) -> Vec<Series> {
+    let collected = shard.ask(move |node| async move {
+        node.admin().collect_metrics(&without_key);
         counter!("ballast_heap_allocations_total").absolute(CountingAllocator::allocations());
         if node.shard() == ShardId(0) {
             let Provisioning { provisioned, capacity } =

@@ -3,11 +3,12 @@
 //! The poll also makes the server record when each problem began. A scrape only reads the summary,
 //! so it neither surveys the cluster nor waits for a survey.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use ballast_api::v1::{ClusterHealth, GetStatusResponse};
+use ballast_block::ReplicaId;
 use ballast_control::Server;
 
 use crate::process::wall_ms;
@@ -31,9 +32,13 @@ pub struct Tally {
     pub lasted_seconds: u64,
 }
 
-/// The summary of the last poll, and when the summary expires. Clones share both.
+/// What the last poll has found. Clones share it.
 #[derive(Clone, Default)]
-pub struct LastStatus(Arc<Mutex<Option<(Summary, Instant)>>>);
+pub struct LastStatus {
+    /// With the time at which the summary expires.
+    summary: Arc<Mutex<Option<(Summary, Instant)>>>,
+    without_key: Arc<Mutex<BTreeSet<ReplicaId>>>,
+}
 
 impl LastStatus {
     /// Polls until the process ends.
@@ -48,7 +53,13 @@ impl LastStatus {
             }
             let summary = status.map(|status| summarize(&status, asked_ms)).unwrap_or_default();
             self.keep(summary, Instant::now() + pause + POLL_MAX);
+            *self.without_key.lock().expect("a panic ends the process") =
+                server.replicas_without_key();
         }
+    }
+
+    pub fn replicas_without_key(&self) -> BTreeSet<ReplicaId> {
+        self.without_key.lock().expect("a panic ends the process").clone()
     }
 
     /// Empty before the first poll, while the node starts or stops, and while a poll hangs.
@@ -64,7 +75,7 @@ impl LastStatus {
     }
 
     fn kept(&self) -> MutexGuard<'_, Option<(Summary, Instant)>> {
-        self.0.lock().expect("a panic ends the process")
+        self.summary.lock().expect("a panic ends the process")
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use ballast_api::{rpc, v1 as api};
-use ballast_block::{GroupId, NodeId, ShardId};
+use ballast_block::{GroupId, NodeId, ReplicaId, ShardId};
 use ballast_cluster::health::Observation;
 use ballast_cluster::limits::NOTICE_NAME_BYTES_MAX;
 use ballast_cluster::nodes::in_maintenance;
@@ -13,6 +13,7 @@ use ballast_cluster::volumes::handle;
 use ballast_cluster::{ClusterState, Volume, VolumePhase};
 use ballast_node::admin::load::{self, BUCKET_BOUNDS_US, CommandsV1, VolumeLoadV1};
 use ballast_node::groups::Cover;
+use ballast_node::upkeep::NotInSync;
 use ballast_secure::Role;
 
 use crate::control::Node;
@@ -180,8 +181,8 @@ impl Server {
         self.ask(ShardId(0), check).await.map_err(|ended| ended.to_string())?
     }
 
-    /// Checks that every replica here has been in sync since the start. Once that holds, only a
-    /// stop ends it: a rollout replaces all unready pods at once.
+    /// Checks that every replica here has been in sync and had its key since the start. Once that
+    /// holds, only a stop ends it: a rollout replaces all unready pods at once.
     pub async fn check_caught_up(&self) -> Result<(), String> {
         if self.has_caught_up().load(Ordering::Relaxed) {
             return self.process().check_serves();
@@ -209,8 +210,8 @@ impl Server {
         shard == ShardId(0) || self.ask(ShardId(0), has_replicas).await.unwrap_or(true)
     }
 
-    /// Checks that each replica here that counts is in sync, and so is the node's vote. The other
-    /// nodes can then rely on this one, so that one of them may stop.
+    /// Checks that the volumes can rely on their replicas here, and that the node's vote is in
+    /// sync. One of the other nodes may then stop.
     pub async fn check_in_sync(&self) -> Result<(), String> {
         // That also gives hosts the time to connect their paths again.
         self.check_caught_up().await?;
@@ -226,6 +227,11 @@ impl Server {
         let origin = Origin::new(ballast_node::security::Caller::Local, String::new());
         self.call::<rpc::GetStatus>(origin, Default::default()).await.ok()
     }
+
+    /// The replicas whose nodes lacked the volume's key when this node last took the status.
+    pub fn replicas_without_key(&self) -> BTreeSet<ReplicaId> {
+        self.watcher().replicas_without_key()
+    }
 }
 
 fn check_in_sync(seen: &Observation, node: NodeId) -> Result<(), String> {
@@ -238,18 +244,19 @@ fn check_in_sync(seen: &Observation, node: NodeId) -> Result<(), String> {
             .push("this node is not in sync with the voters: see `ballastctl status`".to_owned());
     }
     let mut ready = seen.state.volumes().filter(|volume| volume.phase == VolumePhase::Ready);
-    if let Some(name) = ready.find(|volume| is_behind(seen, volume, node)).map(handle) {
-        reasons.push(format!(
-            "a replica on this node is not in sync: see `ballastctl volume show {name}`"
-        ));
-    }
+    reasons.extend(ready.find_map(|volume| why_unreliable(seen, volume, node)));
     if reasons.is_empty() { Ok(()) } else { Err(reasons.join("; ")) }
 }
 
-fn is_behind(seen: &Observation, volume: &Volume, node: NodeId) -> bool {
-    // Once a switch has begun, the replicas that join may vote already.
-    let joining = volume.part.joining().iter().filter_map(|&id| seen.state.replica(id));
-    let mut voting = joining.filter(|_| volume.part.is_switching());
-    voting.any(|replica| replica.node == node && !seen.in_sync(replica))
-        || seen.counted(volume).any(|replica| replica.node == node && !seen.is_good(replica))
+/// Why a volume cannot rely on its replica on `node`. A key that no node has is no reason.
+fn why_unreliable(seen: &Observation, volume: &Volume, node: NodeId) -> Option<String> {
+    let mut here = seen.with_joining(volume).filter(|replica| replica.node == node);
+    let replica = here.find(|replica| !seen.is_reliable(volume, replica))?;
+    let name = handle(volume);
+    if seen.lacks_key(volume, replica) && !seen.is_key_lost(volume) {
+        return Some(NotInSync::Key(name).to_string());
+    }
+    (!seen.is_good(replica)).then(|| {
+        format!("a replica on this node is not in sync: see `ballastctl volume show {name}`")
+    })
 }

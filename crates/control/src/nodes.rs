@@ -46,7 +46,7 @@ pub enum NodeCallError {
 /// A shortfall that ends by itself is worth asking again.
 fn shortfall_code(error: &NodeCallError) -> Code {
     match error {
-        NodeCallError::NodeNeeded(shortfall) if !shortfall.lasts => Code::Aborted,
+        NodeCallError::NodeNeeded(shortfall) if !shortfall.lasts() => Code::Aborted,
         _ => Code::FailedPrecondition,
     }
 }
@@ -292,7 +292,7 @@ impl Control {
         stops::check_domain(&seen.state, &nodes)?;
         let needing = seen.shortfalls(&nodes);
         if let Some(worst) =
-            needing.iter().min_by_key(|shortfall| !shortfall.lasts).filter(|_| !force)
+            needing.iter().min_by_key(|shortfall| !shortfall.lasts()).filter(|_| !force)
         {
             return Err(NodeCallError::NodeNeeded(worst.clone()).into());
         }

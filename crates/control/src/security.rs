@@ -119,7 +119,7 @@ impl Handler for rpc::Revoke {
             let is_needed = move |report: StatusReport| {
                 let named = report.state.nodes().filter(|node| node.name == name);
                 let nodes = BTreeSet::from_iter(named.map(|node| node.id));
-                !nodes.is_empty() && !report.shortfalls(&nodes).is_empty()
+                !nodes.is_empty() && !report.lost_majorities(&nodes).is_empty()
             };
             if cx.study(is_needed).await? {
                 return Err(SecurityCallError::NodeNeeded(identity.name().to_owned()).into());

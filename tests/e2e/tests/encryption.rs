@@ -174,36 +174,93 @@ fn mock_vault() -> String {
     address
 }
 
-const LOSES_KEY: &str = "a restart would lose a key";
-
-/// Waits until node 1 reports that Vault refuses its token, and checks that `db` still serves.
-fn wait_refused(plain: &Plain) {
-    let status = plain.wait_status(1, LOSES_KEY);
-    assert!(status.contains("permission denied") && !status.contains("key-missing"), "{status}");
-    plain.io(1, "db", "read -P 0x5a 0 1M");
-}
-
-fn wait_accepted(plain: &Plain) {
-    until_true("the end of the note", 60, || !plain.say(1, "status").contains(LOSES_KEY));
-}
-
-#[test]
-fn a_refused_vault_token_is_reported_and_stops_no_volume() {
+/// A cluster whose key only [`mock_vault`] decrypts, with the encrypted volume `db` on all nodes.
+fn with_mock_vault(test: &str, nodes: usize) -> (Plain, Shell) {
     let address = mock_vault();
-    let (plain, mut shell) = cluster("vault-mock", 1, |plain, shell| {
+    let (plain, mut shell) = cluster(test, nodes, |plain, shell| {
         shell.run("mkdir keys; echo vault:v1:abc >keys/default.1; echo good >token");
         let table = format!(
             "[keys.vault]\naddress = '{address}'\nkey = 'k'\ntoken_file = 'token'\n[memory]\n"
         );
-        plain.edit(1, "[memory]\n", &table);
+        (1..=nodes).for_each(|node| plain.edit(node, "[memory]\n", &table));
     });
-    until_true("the key", 60, || plain.say(1, "key status").contains("not in use"));
-    shell.run("ballastctl volume create db --size 8MiB --replicas 1 --encrypted --wait");
+    until_true("all have the key", 60, || {
+        plain.json(1, "key status")["keys"][0]["missing_on"].as_array().is_some_and(Vec::is_empty)
+    });
+    let create = "ballastctl volume create db --size 8MiB --encrypted --wait";
+    shell.run(&format!("{create} --replicas {nodes}"));
     plain.io(1, "db", "write -P 0x5a 0 1M");
+    (plain, shell)
+}
+
+/// Waits until node 1 reports that Vault refuses a token, and checks that `db` still serves.
+fn wait_refused(plain: &Plain) {
+    let status = plain.wait_status(1, "key-not-reloadable");
+    assert!(status.contains("could not load its keys again after a restart"), "{status}");
+    assert!(status.contains("permission denied") && !status.contains("key-missing"), "{status}");
+    assert_eq!(plain.ctl(1, &["status", "--exit-code"]).status.code(), Some(3), "degraded");
+    plain.io(1, "db", "read -P 0x5a 0 1M");
+}
+
+#[test]
+fn a_refused_vault_token_degrades_the_status_and_stops_no_volume() {
+    let (plain, mut shell) = with_mock_vault("vault-mock", 1);
     shell.run("echo revoked >token");
     wait_refused(&plain);
     shell.run("echo good >token");
-    wait_accepted(&plain);
+    plain.wait_well(1, 1);
+}
+
+/// The readiness probe of the chart's storage pods.
+const READY: &str = "/readyz?include=sync";
+
+fn is_ready(plain: &Plain, node: usize) -> bool {
+    let url = format!("http://127.0.0.1:{}{READY}", plain.ports(node).metrics);
+    ballast_e2e::http::get(&url).is_ok_and(|(code, _)| code == 200)
+}
+
+/// Restarts a node, and waits until its replica of `db` is in sync and its probe has a verdict.
+/// Returns whether a rolling update would go on.
+fn update(plain: &mut Plain, node: usize) -> bool {
+    plain.stop(node);
+    plain.start(node);
+    plain.wait_status(node, "3 of 3 ok");
+    until_true("the replicas are in sync", 60, || {
+        let shown = plain.json(node % 3 + 1, "volume show db");
+        shown["replicas"].as_array().unwrap().iter().all(|replica| replica["in_sync"] == true)
+    });
+    let lacks_key = || plain.page(node, READY).1.contains("lacks the key of volume db");
+    until_true("a verdict", 60, || is_ready(plain, node) || lacks_key());
+    is_ready(plain, node)
+}
+
+#[test]
+fn a_rolling_update_stops_at_the_first_node_that_cannot_load_its_keys() {
+    let (mut plain, mut shell) = with_mock_vault("vault-update", 3);
+    until_true("all are ready", 60, || (1..=3).all(|node| is_ready(&plain, node)));
+    shell.run("echo revoked >token");
+    wait_refused(&plain);
+    plain.wait_status(1, "node host-1 could not load");
+    let refusal = shell.run_failing("ballastctl node ok-to-stop host-1 >&2");
+    assert!(refusal.contains("host-1 could not load key default.1 again"), "{refusal}");
+
+    assert_eq!((1..=3).find(|&node| !update(&mut plain, node)), Some(1));
+    assert_eq!(plain.page(1, "/in-sync").0, 503);
+    assert!(is_ready(&plain, 2) && is_ready(&plain, 3), "a rollout replaces unready pods at once");
+    plain.io(2, "db", "write -P 0x59 1M 1M");
+    plain.io(1, "db", "read -P 0x5a 0 1M");
+    let counts_one = |line: &str| {
+        line.starts_with("ballast_volume_replicas_not_in_sync{volume=\"db\"")
+            && line.ends_with(" 1")
+    };
+    until_true("the metric", 60, || {
+        (1..=3).any(|node| plain.page(node, "/metrics").1.lines().any(counts_one))
+    });
+    assert!(!is_ready(&plain, 1));
+
+    shell.run("echo good >token");
+    until_true("the update goes on", 60, || is_ready(&plain, 1));
+    plain.wait_well(1, 3);
 }
 
 mod long {
@@ -278,7 +335,7 @@ mod long {
         shell.run("vault token revoke \"$(cat token)\"");
         wait_refused(plain);
         shell.run(&new_token);
-        wait_accepted(plain);
+        plain.wait_well(1, 1);
     }
 
     #[test]

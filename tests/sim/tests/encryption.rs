@@ -1,7 +1,7 @@
 //! Encrypted volumes: no disk has a host's data, every kind of read works across keys, and a
 //! missing key costs time and never data.
 
-use ballast_block::{BlockRange, NodeId};
+use ballast_block::{BlockRange, NodeId, NodeShard};
 use ballast_control::Node;
 use ballast_control::keys;
 use ballast_env::planted::PlantedBug;
@@ -244,6 +244,64 @@ fn the_only_replica_with_the_key_gets_the_lead() {
         scene.read_back(N2).await;
         assert_eq!(scene.leader(), Some(N3));
         [N1, N2].into_iter().for_each(|id| scene.ballast.keys().give(id, [1]));
+        scene.end().await;
+    });
+}
+
+/// Asks a shard's readiness probe every five seconds, until it passes or `seconds` are over.
+async fn probe(scene: &Scene, place: NodeShard, seconds: u64) -> Result<(), String> {
+    let end = scene.world.now_ms() + seconds * 1000;
+    loop {
+        let shard = scene.shard(place.node, place.shard);
+        let check = move |_| async move { shard.upkeep().check_caught_up().await };
+        let answer = scene.ask(place.node, check).await;
+        if answer.is_ok() || scene.world.now_ms() >= end {
+            return answer.map_err(|why| why.to_string());
+        }
+        scene.world.sleep_ms(5_000).await;
+    }
+}
+
+#[test]
+fn a_node_that_restarts_without_its_key_stays_unready_and_the_volume_serves() {
+    holds(async |scene: Scene| {
+        write_blocks(&writer(&scene, N2).await, 0..100).await;
+        restart_with(&scene, N1, &[]);
+        scene.until("it is back", || scene.is_ready(N1)).await;
+        let why = probe(&scene, N1.first_shard(), 330).await.unwrap_err();
+        assert!(why.contains("lacks the key"), "{why}");
+        assert!(!crate::stops::seen(&scene).shortfalls(&[N2].into()).is_empty());
+        scene.read_back(N2).await;
+        scene.ballast.keys().give(N1, [1]);
+        probe(&scene, N1.first_shard(), 30).await.unwrap();
+        scene.end().await;
+    });
+}
+
+/// The shard shares no volume with another node, and must still learn that others have the key.
+#[test]
+fn a_node_stays_unready_without_the_key_of_an_only_replica_on_its_second_pool() {
+    let sizes = Sizes { shards: 2, replicas: 1, volumes: 6, ..sizes() };
+    play(0, sizes, None, async |scene: Scene| {
+        let state = crate::nodes::state(&scene);
+        let mut places = state.replicas().map(|replica| state.place_of(replica));
+        let place = places.find(|place| place.shard.0 == 1).expect("both pools are used");
+        restart_with(&scene, place.node, &[]);
+        scene.until("it is back", || scene.serves(place.node, place.shard)).await;
+        let why = probe(&scene, place, 330).await.unwrap_err();
+        assert!(why.contains("lacks the key"), "{why}");
+    });
+}
+
+#[test]
+fn a_key_that_no_node_has_delays_readiness_by_five_minutes() {
+    holds(async |scene: Scene| {
+        write_blocks(&writer(&scene, N2).await, 0..100).await;
+        scene.nodes().into_iter().for_each(|id| restart_with(&scene, id, &[]));
+        scene.until("they are back", || scene.nodes().iter().all(|&id| scene.is_ready(id))).await;
+        probe(&scene, N1.first_shard(), 280).await.unwrap_err();
+        probe(&scene, N1.first_shard(), 60).await.unwrap();
+        scene.nodes().into_iter().for_each(|id| scene.ballast.keys().give(id, [1]));
         scene.end().await;
     });
 }

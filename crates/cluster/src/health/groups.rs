@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use ballast_block::{GroupId, NodeId, NodeShard, PoolId, ShardId};
+use ballast_block::{GroupId, KeyId, NodeId, NodeShard, PoolId, ShardId};
 
 use super::{NodeReportV1, Observation, ReplicaKeyV1, ReplicaReportV1, Role, StallV1, of_group};
-use crate::model::{Node, Replica, ReplicaState, Volume, VolumePhase};
+use crate::model::{Node, Part, Replica, ReplicaState, Volume, VolumePhase};
 
 /// A volume's state by its replicas alone, for guards and the planner. The health that users see
 /// has further causes, such as a full pool, which must not block a repair.
@@ -41,9 +41,54 @@ impl Observation {
         self.state.volume(volume.id)
     }
 
-    /// Whether one of the [`Self::counted`] replicas is a copy that its volume can rely on.
+    /// Whether one of the [`Self::counted`] replicas is a whole copy of its volume. Guards and the
+    /// planner protect data, and a replica stores data without a key.
     pub fn is_good(&self, replica: &Replica) -> bool {
         replica.state == ReplicaState::Ready && self.in_sync(replica)
+    }
+
+    /// Whether a volume can rely on one of the [`Self::with_joining`] replicas while another node
+    /// stops: the replica is a whole copy, and has the key to serve hosts. Needs reports on all
+    /// volumes.
+    pub fn is_reliable(&self, volume: &Volume, replica: &Replica) -> bool {
+        self.is_good_when_it_votes(&volume.part, replica) && !self.lacks_key(volume, replica)
+    }
+
+    /// A switch waits for the replicas that join. Once it has begun, they may vote already.
+    fn is_good_when_it_votes(&self, part: &Part, replica: &Replica) -> bool {
+        if !part.joining().contains(&replica.id) {
+            return self.is_good(replica);
+        }
+        let leader = self.leader(part.group_id).filter(|_| self.report(replica).is_some());
+        !part.is_switching()
+            || leader.is_some_and(|(_, report)| report.caught_up.contains(&replica.id.0))
+    }
+
+    /// Whether a replica answers, and its node lacks the volume's wrapping key.
+    pub fn lacks_key(&self, volume: &Volume, replica: &Replica) -> bool {
+        match self.report(replica).map(|report| &report.key) {
+            None => false,
+            Some(Some(said)) => said.is_missing,
+            // After a start, a replica can be in sync before it has applied its first data key.
+            Some(None) => {
+                let wanted = volume.key().and_then(|name| self.state.keys().get(name));
+                wanted.is_some_and(|key| !self.has_key(replica.node, &key.id))
+            }
+        }
+    }
+
+    fn has_key(&self, node: NodeId, key: &KeyId) -> bool {
+        let mut held = self.reports_of(node).flat_map(|report| &report.keys);
+        held.any(|held| held.id().fingerprint == key.fingerprint)
+    }
+
+    /// Whether a volume is locked, and no node that answers has the key. No further restart can
+    /// then harm the volume. Nodes without a replica count too: if they have the key, the locked
+    /// node has failed to load it, and they would fail alike.
+    pub fn is_key_lost(&self, volume: &Volume) -> bool {
+        let is_held = |key: KeyId| self.state.nodes().any(|node| self.has_key(node.id, &key));
+        let said = self.counted(volume).filter_map(|replica| self.key_report(replica));
+        self.is_locked(volume) && !said.map(|said| said.key.id()).any(is_held)
     }
 
     /// Whether a replica and its leader both say that it is in sync.

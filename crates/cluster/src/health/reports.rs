@@ -166,6 +166,16 @@ pub struct KeptKeyV1 {
     pub key: KeyV1,
 }
 
+/// A wrapping key that a node has in memory, and has failed to load again.
+#[derive(Clone, PartialEq, Message)]
+pub struct KeyInMemoryV1 {
+    #[prost(message, required, tag = "1")]
+    pub key: KeyV1,
+    /// Why loading fails, in words.
+    #[prost(string, tag = "2")]
+    pub problem: String,
+}
+
 impl ReplicaReportV1 {
     pub fn role(&self) -> Role {
         let known = [Role::Leader, Role::Follower, Role::Candidate, Role::Learner, Role::Stopped];
@@ -311,12 +321,17 @@ pub struct NodeReportV1 {
     /// Of shard 0, in a report on all volumes.
     #[prost(message, optional, tag = "47")]
     pub security: Option<SecurityV1>,
-    /// Of shard 0, unless the report is on one volume: the node's wrapping keys.
+    /// Unless the report is on one volume: the node's wrapping keys. In release 0.2.0, only shard 0
+    /// reports them.
     #[prost(message, repeated, tag = "48")]
     pub keys: Vec<KeyV1>,
     /// With them: why files gave no key.
     #[prost(string, repeated, tag = "49")]
     pub key_problems: Vec<String>,
+    /// With them: the keys that a restart would lose. Their files are not in `key_problems`.
+    /// Release 0.2.0 neither sends nor reads the field.
+    #[prost(message, repeated, tag = "84")]
+    pub keys_only_in_memory: Vec<KeyInMemoryV1>,
     /// Of shard 0, in a report on all volumes: the time zones of schedules that its machine lacks.
     #[prost(string, repeated, tag = "60")]
     pub zones_missing: Vec<String>,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_api::v1 as api;
 use ballast_block::show::show_size;
-use ballast_block::{GroupId, KeyId, NodeId};
+use ballast_block::{GroupId, KeyId, NodeId, ReplicaId};
 use ballast_cluster::health::NodeReportV1;
 use ballast_cluster::keys::KeyV1;
 use ballast_cluster::volumes::handle;
@@ -25,6 +25,11 @@ fn replicas(seen: &StatusReport) -> impl Iterator<Item = (&Volume, &Replica)> {
         let members = seen.with_joining(volume);
         members.filter(|replica| !replica.is_lost()).map(move |replica| (volume, replica))
     })
+}
+
+pub(super) fn replicas_without_key(seen: &StatusReport) -> BTreeSet<ReplicaId> {
+    let lacking = replicas(seen).filter(|(volume, replica)| seen.lacks_key(volume, replica));
+    lacking.map(|(_, replica)| replica.id).collect()
 }
 
 /// The volumes that have a replica whose data keys an older version of `key` wraps, by group.
@@ -90,11 +95,15 @@ pub fn list(seen: &StatusReport) -> api::ListKeysResponse {
             some_volumes: volumes.into_iter().take(EXAMPLES).cloned().collect(),
         }
     };
+    let in_memory = answering(seen).flat_map(|(node, report)| {
+        report.keys_only_in_memory.iter().map(move |held| (node, &held.problem))
+    });
+    let problems = problems(seen).chain(in_memory);
     api::ListKeysResponse {
         keys: needs.keys().map(key).collect(),
         unheard_replicas: count(unheard.len()),
         unheard_nodes: BTreeSet::from_iter(unheard).into_iter().collect(),
-        problems: problems(seen).map(|(node, problem)| format!("{node}: {problem}")).collect(),
+        problems: problems.map(|(node, problem)| format!("{node}: {problem}")).collect(),
     }
 }
 
@@ -115,7 +124,17 @@ fn problems(seen: &StatusReport) -> impl Iterator<Item = (&String, &String)> {
         .flat_map(|(name, report)| report.key_problems.iter().map(move |problem| (name, problem)))
 }
 
-/// Adds a reason for each missing key, and for each rekey.
+fn not_reloadable(node: &str, report: &NodeReportV1) -> Option<api::HealthReason> {
+    let problem = &report.keys_only_in_memory.first()?.problem;
+    let keys = examples(report.keys_only_in_memory.iter().map(|held| held.key.id().to_string()));
+    let message = format!(
+        "node {node} could not load its keys again after a restart ({keys}): {problem}. Volumes \
+         keep serving. Fix the cause before you restart the node"
+    );
+    Some(degraded("key-not-reloadable", node, message))
+}
+
+/// Adds a reason for each missing key, each node that has keys only in memory, and each rekey.
 pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     let mut missing: BTreeMap<KeyId, (BTreeSet<NodeId>, BTreeSet<String>)> = BTreeMap::new();
     for (volume, replica) in replicas(seen) {
@@ -135,6 +154,7 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
         );
         reasons.push(degraded("key-missing", &key.to_string(), message));
     }
+    reasons.extend(answering(seen).filter_map(|(node, report)| not_reloadable(node, report)));
     let ready = seen
         .state
         .volumes()

@@ -10,8 +10,11 @@ pub mod security;
 mod snapshots;
 pub mod volumes;
 
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
 use ballast_api::v1 as api;
-use ballast_block::{GroupId, ShardId};
+use ballast_block::{GroupId, ReplicaId, ShardId};
 use ballast_cluster::health::Provisioning;
 use ballast_cluster::{PoolState, ReplicaState};
 use ballast_node::config::Contact;
@@ -29,6 +32,7 @@ pub struct Watcher {
     /// When each reason began, in wall-clock milliseconds, by code and object.
     onsets: Onsets<(String, String), (), u64>,
     progress: progress::Progress,
+    without_key: Mutex<BTreeSet<ReplicaId>>,
 }
 
 impl Watcher {
@@ -36,6 +40,8 @@ impl Watcher {
     pub fn status(&self, seen: &mut StatusReport) -> api::GetStatusResponse {
         seen.standing_still = self.progress.standing_still(seen, seen.taken_at);
         seen.stuck = self.progress.stuck(seen, seen.taken_at);
+        let without_key = keys::replicas_without_key(seen);
+        *self.without_key.lock().expect("a panic ends the process") = without_key;
         let mut status = status(seen);
         let now_ms = seen.wall_ms();
         let key = |reason: &api::HealthReason| (reason.code.clone(), reason.object.clone());
@@ -46,6 +52,11 @@ impl Watcher {
             reason.muted_until_ms = seen.state.notices().muted_until(&reason.code, now_ms);
         }
         status
+    }
+
+    /// As of the last [`Self::status`].
+    pub fn replicas_without_key(&self) -> BTreeSet<ReplicaId> {
+        self.without_key.lock().expect("a panic ends the process").clone()
     }
 }
 

@@ -4,6 +4,7 @@
 //! pays only for its histograms. Never decides anything.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_cluster::backups::{orphans, schedules, standby};
@@ -86,7 +87,10 @@ const GAUGES: [(&str, &str); 72] = [
     ),
     ("ballast_volume_size_bytes", "The size that hosts see."),
     ("ballast_volume_used_bytes", "Bytes written and not trimmed, in this node's replica."),
-    ("ballast_volume_replicas_not_in_sync", "On the leader: replicas that are missing or behind."),
+    (
+        "ballast_volume_replicas_not_in_sync",
+        "On the leader: replicas that are missing, behind, or without their key.",
+    ),
     ("ballast_pool_trash_bytes", "Bytes used by this pool's replicas of volumes in the trash."),
     ("ballast_volume_snapshots", "The volume's snapshots, without deleted ones."),
     ("ballast_volume_snapshot_bytes", "Bytes that only snapshots need, in this node's replica."),
@@ -198,7 +202,9 @@ pub fn describe_metrics() {
 }
 
 impl Admin {
-    pub fn collect_metrics(&self) {
+    /// `without_key` has the replicas that lacked their key at the last status. A leader does not
+    /// learn that from its followers.
+    pub fn collect_metrics(&self, without_key: &BTreeSet<ReplicaId>) {
         gauge!("ballast_node_ready").set(f64::from(self.is_ready()));
         pool(self);
         scrubs(self);
@@ -224,7 +230,7 @@ impl Admin {
             let volume = volume_name(self, id);
             group(self, &volume, member.group());
             space(self, &volume, &member);
-            service(self, &volume, &member);
+            service(self, &volume, &member, without_key);
         }
     }
 }
@@ -275,7 +281,7 @@ fn trash(admin: &Admin, members: &[VolumeGroup]) {
 }
 
 /// Sets a replica's share of the reads, and on the leader how many replicas are lacking.
-fn service(admin: &Admin, volume: &str, member: &VolumeGroup) {
+fn service(admin: &Admin, volume: &str, member: &VolumeGroup, without_key: &BTreeSet<ReplicaId>) {
     let (state, group) = (admin.cluster.state(), member.group());
     let labels = [("volume", volume.to_owned())];
     if let reads @ 1.. = member.reads_answered() {
@@ -283,8 +289,9 @@ fn service(admin: &Admin, volume: &str, member: &VolumeGroup) {
     }
     let led = state.volume_of_group(group.id());
     let Some(led) = led.filter(|_| admin.groups.is_followed(group)) else { return };
+    let able = group.caught_up().into_iter().filter(|id| !without_key.contains(id));
     // A group that sleeps does not notice that a node has gone.
-    let there = group.caught_up().into_iter().filter_map(|id| state.replica(id));
+    let there = able.filter_map(|id| state.replica(id));
     let in_sync = there.filter(|replica| admin.is_linked(replica.node)).count() as u32;
     gauge!("ballast_volume_replicas_not_in_sync", &labels)
         .set(led.replica_count.saturating_sub(in_sync));

@@ -14,9 +14,10 @@ use std::time::Duration;
 
 use ballast_block::{DiskClass, GroupId, NodeId, NodeShard, ReplicaId, ShardId};
 use ballast_cluster::backups::calendar::time_zone;
-use ballast_cluster::health::{Observation, WatchV1};
+use ballast_cluster::health::{KeyInMemoryV1, Observation, WatchV1};
 use ballast_cluster::{ClusterState, InTheWay, PoolState};
 use ballast_env::clock::timeout;
+use ballast_secure::at_rest::KeyProblem;
 
 pub use self::accept_loss::LossNotAccepted;
 pub use self::level::{LevelNow, RiseError};
@@ -203,12 +204,23 @@ impl Admin {
             let zones = state.backups().schedules().values().map(|schedule| schedule.zone.clone());
             report.zones_missing = zones.filter(|zone| time_zone(zone).is_none()).collect();
         }
-        if matches!(cover, Cover::All | Cover::NODE) && self.groups.place().shard == ShardId(0) {
-            report.keys =
-                self.context.config.keys.keys().iter().map(|key| key.id().clone().into()).collect();
-            report.key_problems = self.context.config.keys.problems();
+        if matches!(cover, Cover::All | Cover::NODE) {
+            self.add_keys(&mut report);
         }
         report
+    }
+
+    fn add_keys(&self, report: &mut NodeReportV1) {
+        let ring = &self.context.config.keys;
+        report.keys = ring.keys().iter().map(|key| key.id().clone().into()).collect();
+        for KeyProblem { message: problem, only_in_memory } in ring.problems() {
+            match only_in_memory {
+                Some(key) => {
+                    report.keys_only_in_memory.push(KeyInMemoryV1 { key: key.into(), problem })
+                }
+                None => report.key_problems.push(problem),
+            }
+        }
     }
 
     /// Takes what the program has learnt about the pool's disk, for the reports.

@@ -1,6 +1,7 @@
 //! Whether a shard has caught up since its start, so that the next node may stop.
 //!
-//! A replica that was in sync once counts from then on: load must not make a node unready.
+//! A replica that was reliable once counts from then on: neither load nor a failing key source must
+//! make a node unready, because a rollout replaces all unready pods at once.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,14 +13,15 @@ use ballast_cluster::volumes::handle;
 use ballast_cluster::{Replica, VolumePhase};
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
+use futures_util::future::join_all;
 use thiserror::Error;
 
 use super::Upkeep;
 use crate::groups::Cover;
 
-/// After this long without a leader, a volume is not waited for. It would otherwise block the
-/// update that repairs it.
-const LEADERLESS_MAX: Duration = Duration::from_mins(5);
+/// After this long without a leader, or with a key that no node has, a volume is not waited for. It
+/// would otherwise block the update that repairs it. A few lost reports do not last so long.
+const OUTAGE_MAX: Duration = Duration::from_mins(5);
 
 /// How long the writer of a volume is given to connect its NVMe path again, if it has one.
 const PATHS_MAX: Duration = Duration::from_secs(10);
@@ -35,6 +37,8 @@ pub enum NotInSync {
          {first}`"
     )]
     Replicas { count: usize, first: String },
+    #[error("this node lacks the key of volume {0}: see `ballastctl key status`")]
+    Key(String),
     #[error("waiting up to 10 s for hosts to reconnect their NVMe paths")]
     Paths,
 }
@@ -42,14 +46,14 @@ pub enum NotInSync {
 #[derive(Default)]
 pub(super) struct Readiness {
     is_reached: Cell<bool>,
-    /// Until then: the groups whose member here has been in sync.
+    /// Until then: the groups whose member here has been reliable.
     caught_up: RefCell<BTreeSet<GroupId>>,
-    /// Since when each check has found these without a leader.
-    leaderless: RefCell<BTreeMap<GroupId, Instant>>,
+    /// Since when each check has found these without a leader, or with a key that no node has.
+    outages: RefCell<BTreeMap<GroupId, Instant>>,
 }
 
 impl Upkeep {
-    /// Checks that each replica here that counts has been in sync since the start. Wakes none.
+    /// Checks that each replica here that counts has been reliable since the start. Wakes none.
     pub async fn check_caught_up(&self) -> Result<(), NotInSync> {
         if self.readiness.is_reached.get() {
             return Ok(());
@@ -58,12 +62,27 @@ impl Upkeep {
             return Err(NotInSync::Pool(self.shard));
         }
         if !self.env.is_planted(PlantedBug::ReadyBeforeInSync) {
-            self.check_members(&self.admin.observe(Cover::All).await)?;
+            self.check_members(&self.observe_with_all_keys().await)?;
             self.check_paths()?;
         }
         self.readiness.is_reached.set(true);
         self.readiness.caught_up.take();
         Ok(())
+    }
+
+    /// Only shard 0 hears from all nodes anyway, and any node may have a locked volume's key.
+    async fn observe_with_all_keys(&self) -> Observation {
+        let mut seen = self.admin.observe(Cover::All).await;
+        if self.shard != ShardId(0) && seen.state.volumes().any(|volume| seen.is_locked(volume)) {
+            let places = seen.state.nodes().map(|node| node.id.first_shard());
+            let unheard =
+                Vec::from_iter(places.filter(|&place| seen.shard_report(place).is_none()));
+            let asks = unheard
+                .into_iter()
+                .map(async |place| Some((place, self.groups.report_of(place, Cover::NODE).await?)));
+            seen.add(join_all(asks).await.into_iter().flatten().collect());
+        }
+        seen
     }
 
     fn check_members(&self, seen: &Observation) -> Result<(), NotInSync> {
@@ -74,7 +93,7 @@ impl Upkeep {
         if !is_known && !own.is_stand_in {
             return Err(NotInSync::Pool(self.shard));
         }
-        let (now, before) = (self.env.now(), self.readiness.leaderless.take());
+        let (now, before) = (self.env.now(), self.readiness.outages.take());
         let mut behind = Vec::new();
         for volume in seen.state.volumes().filter(|volume| volume.phase == VolumePhase::Ready) {
             let is_here = |replica: &&Replica| {
@@ -82,20 +101,32 @@ impl Upkeep {
                     || own.is_stand_in && seen.state.place_of(replica) == own.place()
             };
             let Some(replica) = seen.counted(volume).find(is_here) else { continue };
-            caught_up.extend(seen.is_good(replica).then_some(volume.part.group_id));
-            let mut since = now;
-            if seen.leader(volume.part.group_id).is_none() {
-                since = before.get(&volume.part.group_id).copied().unwrap_or(now);
-                self.readiness.leaderless.borrow_mut().insert(volume.part.group_id, since);
+            let group_id = volume.part.group_id;
+            let (is_leaderless, mut since) = (seen.leader(group_id).is_none(), now);
+            if is_leaderless || seen.is_key_lost(volume) {
+                since = before.get(&group_id).copied().unwrap_or(now);
+                self.readiness.outages.borrow_mut().insert(group_id, since);
             }
-            if now.since(since) < LEADERLESS_MAX && !caught_up.contains(&volume.part.group_id) {
-                behind.push(volume);
+            let is_given_up = now.since(since) >= OUTAGE_MAX;
+            // A replica catches up without a key, so the data is still waited for.
+            if seen.is_reliable(volume, replica) || is_given_up && seen.is_good(replica) {
+                caught_up.insert(group_id);
             }
+            if !(caught_up.contains(&group_id) || is_given_up && is_leaderless) {
+                behind.push((volume, replica));
+            }
+        }
+        if let Some((volume, _)) =
+            behind.iter().find(|(volume, replica)| seen.lacks_key(volume, replica))
+        {
+            return Err(NotInSync::Key(handle(volume)));
         }
         let votes =
             own.member.is_some() && seen.state.node(own.node).is_some_and(|node| node.votes);
         match behind.first() {
-            Some(first) => Err(NotInSync::Replicas { count: behind.len(), first: handle(first) }),
+            Some((first, _)) => {
+                Err(NotInSync::Replicas { count: behind.len(), first: handle(first) })
+            }
             None if votes && !seen.is_member_in_sync(own.node) => Err(NotInSync::Voter),
             None => Ok(()),
         }

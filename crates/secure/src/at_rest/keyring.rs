@@ -89,6 +89,14 @@ impl WrappingKey {
     }
 }
 
+/// Why a file gives no key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyProblem {
+    pub message: String,
+    /// The key that the file gave earlier, if a restart would lose that key.
+    pub only_in_memory: Option<KeyId>,
+}
+
 /// The wrapping keys of a process. All its threads share it. The default has none.
 #[derive(Default)]
 pub struct Keyring(Mutex<Held>);
@@ -96,7 +104,7 @@ pub struct Keyring(Mutex<Held>);
 #[derive(Default)]
 struct Held {
     keys: Vec<Arc<WrappingKey>>,
-    problems: Vec<String>,
+    problems: Vec<KeyProblem>,
 }
 
 impl fmt::Debug for Keyring {
@@ -111,7 +119,7 @@ impl Keyring {
     }
 
     /// Replaces all keys. `problems` says why files gave none.
-    pub fn set(&self, keys: Vec<Arc<WrappingKey>>, problems: Vec<String>) {
+    pub fn set(&self, keys: Vec<Arc<WrappingKey>>, problems: Vec<KeyProblem>) {
         *self.held() = Held { keys, problems };
     }
 
@@ -120,7 +128,7 @@ impl Keyring {
     }
 
     /// What [`Self::set`] was last told.
-    pub fn problems(&self) -> Vec<String> {
+    pub fn problems(&self) -> Vec<KeyProblem> {
         self.held().problems.clone()
     }
 

@@ -9,4 +9,4 @@ mod keyring;
 
 pub use cipher::{BlockCipher, DataKey};
 pub use key_files::{KeyFile, KeyFileError, KeyText, read_key_folder, write_new_key};
-pub use keyring::{Keyring, WrappingKey};
+pub use keyring::{KeyProblem, Keyring, WrappingKey};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ballast_api::v1 as api;
 use ballast_block::{ClusterId, KeyId, Level, NodeId, PoolId, ShardId};
-use ballast_cluster::health::{ExposureV1, KeptKeyV1, ReplicaKeyV1, SecurityV1};
+use ballast_cluster::health::{ExposureV1, KeptKeyV1, KeyInMemoryV1, ReplicaKeyV1, SecurityV1};
 use ballast_cluster::replicas::{ReplicaCommand, Step};
 use ballast_cluster::{ClusterCommand, ClusterState, Command, PoolStart, Reply, Volume};
 use ballast_env::network::Address;
@@ -425,4 +425,91 @@ fn a_volume_that_only_its_replicas_know_as_encrypted_is_named_and_keeps_old_keys
     node(&mut report, 1).replicas[1].key = Some(ReplicaKeyV1 { key, ..Default::default() });
     assert!(status(&report).notes.iter().any(|it| it.code == "rekey-forgotten"));
     assert_eq!(keys::list(&report).unheard_nodes, ["n2", "n3"]);
+}
+
+fn wrapping_key() -> KeyId {
+    KeyId { name: "default".to_owned(), version: 1, fingerprint: 7 }
+}
+
+/// The same as [`well`], with a key that all nodes have.
+fn encrypted(replicas: u32) -> StatusReport {
+    let mut report = well(replicas);
+    for id in 1..=3 {
+        let own = node(&mut report, id);
+        own.keys = vec![wrapping_key().into()];
+        if let Some(replica) = own.replicas.get_mut(1) {
+            replica.key = Some(ReplicaKeyV1 { key: wrapping_key().into(), ..Default::default() });
+        }
+    }
+    report
+}
+
+/// Takes the key from a node. Without a restart, its replica keeps the unwrapped data key.
+fn take_key(report: &mut StatusReport, id: u32, restarts: bool) {
+    let own = node(report, id);
+    own.keys.clear();
+    if let Some(key) = own.replicas.get_mut(1).and_then(|replica| replica.key.as_mut()) {
+        (key.is_missing, key.is_locked) = (true, restarts);
+    }
+}
+
+/// The nodes on whose replicas `db` can rely, and whether its key is lost.
+fn reliance(report: &StatusReport) -> (Vec<u32>, bool) {
+    let volume = report.state.volumes().next().unwrap();
+    let reliable = report.counted(volume).filter(|replica| report.is_reliable(volume, replica));
+    let mut nodes = Vec::from_iter(reliable.map(|replica| replica.node.0));
+    nodes.sort_unstable();
+    (nodes, report.is_key_lost(volume))
+}
+
+fn against_stop(report: &StatusReport, id: u32) -> Vec<String> {
+    report.shortfalls(&[NodeId(id)].into()).iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn a_volume_relies_only_on_replicas_that_are_in_sync_and_have_the_key() {
+    let mut report = encrypted(3);
+    assert_eq!(reliance(&report), (vec![1, 2, 3], false));
+    take_key(&mut report, 2, true);
+    assert_eq!(reliance(&report), (vec![1, 3], false));
+    assert_eq!(against_stop(&report, 2), [""; 0]);
+    assert_eq!(against_stop(&report, 3), ["volume db would have 1 of 3 replicas in sync"]);
+    let keyless = ballast_block::ReplicaId(replica(&mut report, 2).replica);
+    assert_eq!(Vec::from_iter(keys::replicas_without_key(&report)), [keyless]);
+    fall_behind(&mut report);
+    assert_eq!(reliance(&report), (vec![1], false));
+}
+
+#[test]
+fn a_key_is_not_lost_while_a_replica_serves_with_the_unwrapped_data_key() {
+    let mut report = encrypted(3);
+    (1..=3).for_each(|id| take_key(&mut report, id, id != 1));
+    assert_eq!(reliance(&report), (vec![], false));
+    take_key(&mut report, 1, true);
+    assert_eq!(reliance(&report), (vec![], true));
+}
+
+#[test]
+fn the_key_of_an_only_replica_is_not_lost_while_another_node_has_it() {
+    let mut report = encrypted(1);
+    (1..=2).for_each(|id| take_key(&mut report, id, true));
+    assert_eq!(reliance(&report), (vec![], false));
+    take_key(&mut report, 3, true);
+    assert_eq!(reliance(&report), (vec![], true));
+}
+
+#[test]
+fn a_key_that_is_only_in_memory_degrades_the_status_and_forbids_the_stop_of_its_node() {
+    let mut report = encrypted(3);
+    let held = KeyInMemoryV1 { key: wrapping_key().into(), problem: "sealed".to_owned() };
+    node(&mut report, 2).keys_only_in_memory.push(held);
+    assert_eq!(status(&report).health(), api::ClusterHealth::Degraded);
+    assert_says(&report, &["key-not-reloadable: node n2", "sealed"], &["key-unusable"]);
+    assert_eq!(keys::list(&report).problems, ["n2: sealed"]);
+    assert_eq!(reliance(&report), (vec![1, 2, 3], false));
+    assert_eq!(against_stop(&report, 1), [""; 0]);
+    let refusal = "node n2 could not load key default.1 again after a restart";
+    assert_eq!(against_stop(&report, 2), [refusal]);
+    assert_eq!(report.needs()[&NodeId(2)].1.to_string(), refusal);
+    assert!(report.lost_majorities(&[NodeId(2)].into()).is_empty());
 }

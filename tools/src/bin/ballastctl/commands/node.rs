@@ -175,8 +175,9 @@ async fn ok_to_stop(cx: &Context, nodes: &[String]) -> Result<String, Failure> {
         false => in_the_way.join("\n") + "\n",
     });
     let problem = "not safe to stop, for the reasons in the output. First bring back any node that \
-                   `ballastctl status` shows as down or in maintenance. If there is none, name \
-                   fewer nodes, or move the affected volumes or give them more replicas";
+                   `ballastctl status` shows as down or in maintenance, and fix any problem with \
+                   keys. If there is none, name fewer nodes, or move the affected volumes or give \
+                   them more replicas";
     if ok { Ok(output) } else { Err(Finding::CheckFailed.with(output, problem)) }
 }
 
