@@ -9,6 +9,7 @@ mod changes;
 mod clones;
 mod common;
 mod disks;
+mod domains;
 mod errors;
 mod founders;
 mod golden;

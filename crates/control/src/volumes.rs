@@ -39,6 +39,7 @@ use crate::server::{
     ADMINS, ALL_BUT_WORKERS, Audit, CONTROLLERS, CONTROLLERS_AND_HOSTS, Context, Handler, Needs,
     READERS,
 };
+use crate::status::domains::{volume_warnings, voter_warnings};
 use crate::status::volumes::{conditions, health};
 
 /// Replicas of a volume when the request names no number.
@@ -98,7 +99,9 @@ impl Handler for rpc::CreateVolume {
         };
         let (existed, volume) = cx.near(source, create).await?;
         cx.audit.set_changed(!existed);
-        Ok(api::CreateVolumeResponse { volume: cx.show_volume(&volume).await, existed })
+        let shown = cx.show_volume(&volume).await;
+        let warnings = volume_warnings(&cx.state(), &volume);
+        Ok(api::CreateVolumeResponse { volume: shown, existed, warnings })
     }
 }
 
@@ -275,6 +278,8 @@ impl Handler for rpc::GetVolume {
             replicas: replicas.iter().map(|replica| report.replica(replica)).collect(),
             leader_reason: leader_reason(&report, volume, &writers).to_owned(),
             placement_reasons: replicas.iter().map(placement).collect(),
+            warnings: [volume_warnings(&report.state, volume), voter_warnings(&report.state)]
+                .concat(),
             writers,
         })
     }

@@ -192,6 +192,7 @@ impl Admin for Fake {
             return Ok(Response::new(api::CreateVolumeResponse {
                 volume: Some(volume),
                 existed: true,
+                ..Default::default()
             }));
         }
         let origin = request.source.as_ref().map(|source| state.origin(source)).transpose()?;
@@ -212,7 +213,7 @@ impl Admin for Fake {
         };
         state.created.push(request);
         state.volumes.insert(volume.name.clone(), volume.clone());
-        Ok(Response::new(api::CreateVolumeResponse { volume: Some(volume), existed: false }))
+        Ok(Response::new(api::CreateVolumeResponse { volume: Some(volume), ..Default::default() }))
     }
 
     async fn create_encrypted_volume(

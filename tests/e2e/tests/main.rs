@@ -27,6 +27,7 @@ mod deploy;
 mod dev;
 mod discard;
 mod disks;
+mod domains;
 mod encryption;
 mod export;
 mod failover;

@@ -15,6 +15,7 @@ mod copies;
 mod cuts;
 mod disks;
 mod diverged;
+mod domains;
 mod doubts;
 mod encryption;
 mod env;

@@ -376,7 +376,7 @@ impl Admin for Fixture {
         })))?;
         let Reply::Volume(volume) = reply else { panic!("not a volume") };
         let volume = Some(world.volume(&volume));
-        Ok(Response::new(v1::CreateVolumeResponse { volume, existed: false }))
+        Ok(Response::new(v1::CreateVolumeResponse { volume, ..Default::default() }))
     }
 
     /// A volume that is being created becomes ready after the first poll.

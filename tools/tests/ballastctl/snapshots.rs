@@ -104,7 +104,7 @@ impl Admin for Fixed {
         if request.replicas != 0 {
             volume.replicas = request.replicas;
         }
-        Ok(Response::new(v1::CreateVolumeResponse { volume: Some(volume), existed: false }))
+        Ok(Response::new(v1::CreateVolumeResponse { volume: Some(volume), ..Default::default() }))
     }
 
     async fn list_volumes(

@@ -90,6 +90,15 @@ impl Observation {
         self.reports.values().filter_map(move |reports| reports.get(&node))
     }
 
+    /// How long no node has started, joined, left or changed its labels. Goes by the shortest time,
+    /// because a node that has just joined or restarted knows that first.
+    pub fn settled(&self) -> Duration {
+        let reports = self.reports.values().flat_map(BTreeMap::values);
+        let all =
+            reports.map(|report| report.watch.as_ref().map_or(0, |watch| watch.settled_seconds));
+        Duration::from_secs(all.min().unwrap_or(0))
+    }
+
     /// A replica's report from its own node.
     pub fn report(&self, replica: &Replica) -> Option<&ReplicaReportV1> {
         Some(self.at(self.index().member(replica)?.position))

@@ -104,10 +104,7 @@ fn free_trees<'a>(
     trees
 }
 
-/// Goes by the shortest time, because a node that has just joined or restarted knows that first.
 fn hold(board: &Board<'_>, patience: Duration) -> Option<Hold> {
-    let reports = board.seen.reports().values().flat_map(BTreeMap::values);
-    let all = reports.map(|report| report.watch.as_ref().map_or(0, |watch| watch.settled_seconds));
-    let wait = patience.saturating_sub(Duration::from_secs(all.min().unwrap_or(0)));
+    let wait = patience.saturating_sub(board.seen.settled());
     (!wait.is_zero()).then_some(Hold::Early(wait))
 }

@@ -113,7 +113,7 @@ fn answering(seen: &StatusReport) -> impl Iterator<Item = (&String, &NodeReportV
 }
 
 /// The first few of `volumes`, for a message.
-fn examples(volumes: impl IntoIterator<Item = String>) -> String {
+pub(super) fn examples(volumes: impl IntoIterator<Item = String>) -> String {
     let mut volumes = volumes.into_iter();
     let first = Vec::from_iter(volumes.by_ref().take(EXAMPLES)).join(", ");
     if volumes.next().is_some() { first + ", ..." } else { first }

@@ -1,6 +1,7 @@
 //! The cluster's health and the reasons for it. `docs/guide/trouble.md` has a remedy for each code.
 
 mod backups;
+pub mod domains;
 pub mod keys;
 mod nodes;
 mod notes;
@@ -63,6 +64,7 @@ impl Watcher {
 /// The cluster's health at one moment.
 pub fn status(seen: &StatusReport) -> api::GetStatusResponse {
     let (mut reasons, (failing, of_disks)) = (Vec::new(), pools::disks(seen));
+    let (overdue, of_domains) = domains::all(seen);
     nodes::own_shards(seen, &mut reasons);
     if let Some(waiting) = &seen.migration {
         // No volume runs yet, so every other reason would be an effect of this one.
@@ -83,6 +85,7 @@ pub fn status(seen: &StatusReport) -> api::GetStatusResponse {
         keys::all(seen, &mut reasons);
         snapshots::all(seen, &mut reasons);
         volumes::all(seen, &mut reasons);
+        reasons.extend(overdue);
         progress::all(seen, &mut reasons);
         backups::all(seen, &mut reasons);
     }
@@ -104,6 +107,7 @@ pub fn status(seen: &StatusReport) -> api::GetStatusResponse {
         counts: Some(counts(seen)),
         notes: [
             of_disks,
+            of_domains,
             notes::all(seen),
             security::notes(seen),
             keys::notes(seen),

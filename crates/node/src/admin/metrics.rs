@@ -4,10 +4,11 @@
 //! pays only for its histograms. Never decides anything.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_cluster::backups::{orphans, schedules, standby};
+use ballast_cluster::domains::{Domain, Layout};
 use ballast_cluster::pools::Condition;
 use ballast_cluster::volumes::handle;
 use ballast_raft_store::replica::Health;
@@ -75,7 +76,9 @@ const COUNTERS: [(&str, &str); 30] = [
     ),
 ];
 
-const GAUGES: [(&str, &str); 72] = [
+const GAUGES: [(&str, &str); 74] = [
+    ("ballast_domain_dependent_volumes", "Volumes that stop if this zone or rack fails."),
+    ("ballast_domain_holds_quorum", "The cluster group stops if this zone or rack fails."),
     (
         "ballast_survivor_awaited",
         "A recovered replica waits for the named node, which may have later data.",
@@ -220,6 +223,7 @@ impl Admin {
             counter!("ballast_cluster_changes_total").absolute(self.cluster.state().revision());
             group(self, CLUSTER_GROUP, member);
             backups(self);
+            failure_domains(self);
         }
         let volume_groups = self.groups.volume_groups();
         gauge!("ballast_replicas").set(volume_groups.len() as f64);
@@ -232,6 +236,26 @@ impl Admin {
             space(self, &volume, &member);
             service(self, &volume, &member, without_key);
         }
+    }
+}
+
+/// Sets what depends on each zone and rack. A cluster without several of them gets no series.
+fn failure_domains(admin: &Admin) {
+    let state = admin.cluster.state();
+    let layout = Layout::of(&state);
+    let mut dependent: BTreeMap<Domain<'_>, u32> =
+        layout.separate().map(|domain| (domain, 0)).collect();
+    let volumes = state.volumes().filter(|volume| volume.is_live());
+    for risk in volumes.flat_map(|volume| layout.risks_of_volume(volume)) {
+        *dependent.entry(risk.domain).or_default() += 1;
+    }
+    let of_voters = layout.risks_of_voters();
+    for (domain, volumes) in dependent {
+        let rack = domain.rack.unwrap_or_default();
+        let labels = [("zone", domain.zone.to_owned()), ("rack", rack.to_owned())];
+        let holds_quorum = of_voters.iter().any(|risk| risk.domain == domain);
+        gauge!("ballast_domain_dependent_volumes", &labels).set(volumes);
+        gauge!("ballast_domain_holds_quorum", &labels).set(f64::from(holds_quorum));
     }
 }
 

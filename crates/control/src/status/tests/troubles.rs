@@ -7,7 +7,9 @@ use ballast_api::v1 as api;
 use ballast_block::{ClusterId, KeyId, Level, NodeId, PoolId, ShardId};
 use ballast_cluster::health::{ExposureV1, KeptKeyV1, KeyInMemoryV1, ReplicaKeyV1, SecurityV1};
 use ballast_cluster::replicas::{ReplicaCommand, Step};
-use ballast_cluster::{ClusterCommand, ClusterState, Command, PoolStart, Reply, Volume};
+use ballast_cluster::{
+    ClusterCommand, ClusterState, Command, PoolStart, RegisterNode, Reply, Volume,
+};
 use ballast_env::network::Address;
 use ballast_node::cluster_group::Members;
 use ballast_node::config::Contact;
@@ -17,7 +19,7 @@ use crate::fixtures::{add_volume, cluster, status_report, with_snapshots};
 use crate::pools::{to_replace, waits_for_election};
 use crate::report::StatusReport;
 use crate::status::progress::Progress;
-use crate::status::{keys, status};
+use crate::status::{domains, keys, status};
 
 const MIB: u64 = 1 << 20;
 
@@ -512,4 +514,36 @@ fn a_key_that_is_only_in_memory_degrades_the_status_and_forbids_the_stop_of_its_
     assert_eq!(against_stop(&report, 2), [refusal]);
     assert_eq!(report.needs()[&NodeId(2)].1.to_string(), refusal);
     assert!(report.lost_majorities(&[NodeId(2)].into()).is_empty());
+}
+
+/// Gives each node a zone, or no label for an empty name.
+fn in_zones(mut report: StatusReport, zones: [&str; 3]) -> StatusReport {
+    for (id, zone) in (1..).zip(zones) {
+        let known = report.state.node(NodeId(id)).unwrap().clone();
+        let label = (!zone.is_empty()).then(|| ("zone".to_owned(), zone.to_owned()));
+        let (name, peer_address) = (known.name, known.peer_address);
+        let labels = label.into_iter().collect();
+        let register = RegisterNode { node: NodeId(id), name, peer_address, labels };
+        report.state.apply(Command::RegisterNode(register));
+    }
+    report
+}
+
+#[test]
+fn a_majority_in_one_of_two_zones_is_a_note() {
+    let report = in_zones(well(3), ["a", "a", "b"]);
+    assert_eq!(status(&report).reasons, []);
+    let wanted = "1 volume stops if zone a fails: add a node in a third zone (affects db)";
+    assert_says(&report, &[wanted], &["zone b"]);
+    let volume = report.state.volumes().next().unwrap();
+    let warning = "volume db stops if zone a fails: add a node in a third zone";
+    assert_eq!(domains::volume_warnings(&report.state, volume), [warning]);
+}
+
+#[test]
+fn nothing_is_said_of_zones_without_two_named_ones_or_for_an_only_replica() {
+    for zones in [["", "", ""], ["a", "a", "a"], ["", "", "a"], ["a", "a", ""], ["a", "b", "c"]] {
+        assert_says(&in_zones(well(3), zones), &[], &["in-one-domain"]);
+    }
+    assert_says(&in_zones(well(1), ["a", "a", "b"]), &[], &["majority-in-one-domain"]);
 }

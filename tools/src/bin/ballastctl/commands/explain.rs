@@ -43,6 +43,7 @@ impl ExplainCommand {
         let plan = cx.client.get_plan(request).await?;
         let (replicas, why_leader) = (places(found, &nodes), non_empty(&found.leader_reason));
         let reasons = Vec::from_iter(reasons(&status, volume, &replicas).cloned());
+        let warnings = &found.warnings;
         let text = || {
             let why_leader = why_leader.map_or_default(|why| format!(": {why}"));
             let head = fields(&[
@@ -59,9 +60,13 @@ impl ExplainCommand {
                 "WHY THERE" => or_dash(place.why),
             };
             let reasons = status::reason_table(&[&reasons], true);
-            format!("{head}\n{places}{reasons}\n{}", plan::text(&plan))
+            let warned = warnings.iter().map(|warning| format!("\nwarning: {warning}\n"));
+            let warned = String::from_iter(warned);
+            format!("{head}\n{places}{warned}{reasons}\n{}", plan::text(&plan))
         };
-        Ok(cx.show_named(&object!(volume, why_leader, replicas, reasons, plan), text).await)
+        Ok(cx
+            .show_named(&object!(volume, why_leader, replicas, warnings, reasons, plan), text)
+            .await)
     }
 }
 

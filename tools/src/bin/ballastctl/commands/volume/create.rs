@@ -143,6 +143,10 @@ impl Create {
         .await?;
         let mut volume = required(answer.volume, "volume")?;
         let existed = once.judge(&volume.id, answer.existed)?;
+        for warning in &answer.warnings {
+            // The volume exists even if the warning cannot be printed.
+            let _ = writeln!(io::stderr(), "warning: {warning}");
+        }
         if self.wait {
             if !is_usable(&volume) {
                 volume = until_usable(cx, &self.name, &volume.id).await?;
