@@ -90,6 +90,10 @@ pub enum Feature {
     ShelvedPages,
     /// Pools that erase the plain data of volumes that were encrypted later.
     Erasures,
+    /// The space that a restore or a standby's update needs, and its admission.
+    JobSpace,
+    /// What workers report of a stalled store, of damage, and of space that is to be freed later.
+    JobFindings,
 }
 
 impl Feature {
@@ -129,6 +133,8 @@ impl Feature {
             | Feature::BaseHolds
             | Feature::ShelvedPages
             | Feature::Erasures
+            | Feature::JobSpace
+            | Feature::JobFindings
             | Feature::ReplacedAt => Level(7),
         }
     }

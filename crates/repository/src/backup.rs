@@ -3,7 +3,7 @@
 //! That is what the source says has changed since some backup, what later backups have added, what
 //! lies beyond the newest one's size, what it could not read, and what the dropped packs show.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use ballast_block::BLOCK_SIZE;
@@ -12,7 +12,7 @@ use ballast_block::limits::VOLUME_BYTES_MAX;
 use uuid::Uuid;
 
 use crate::catalog::{Backup, Catalog, Origin, Pack, Unfinished};
-use crate::error::Error;
+use crate::error::{Damage, Error};
 use crate::limits::{BACKUPS_MAX, COMMIT_EVERY_MS, NAME_BYTES_MAX, PACKS_MAX, Shape};
 use crate::merge::{Found, Merge};
 use crate::names::{Generation, ObjectId};
@@ -109,8 +109,12 @@ pub async fn back_up(
     }
     upload.flush().await?;
     writer.mark_damaged(&wanted.damaged);
-    let backup = end(writer, request);
+    let mut backup = end(writer, request);
     drops::recount(writer, &backup).await?;
+    let added = writer.catalog.packs.iter().rev().take_while(|pack| pack.added == backup.number);
+    backup.uploaded = added.map(|pack| u64::from(pack.bytes)).sum();
+    backup.data = Some(drops::data(&writer.catalog));
+    writer.catalog.backups.push(backup.clone());
     lock::renew(writer).await?;
     Ok(backup)
 }
@@ -164,23 +168,23 @@ async fn begin(writer: &mut Writer, request: &Request) -> Result<Unfinished, Err
     Ok(unfinished)
 }
 
+/// The backup's record, without what is known only after the recount.
 fn end(writer: &mut Writer, request: &Request) -> Backup {
     let catalog = &mut writer.catalog;
     let number = catalog.next_number();
-    let added = catalog.packs.iter().rev().take_while(|pack| pack.added == number);
     let backup = Backup {
         number,
         finished_by: writer.generation,
         time_ms: request.time_ms,
         size: request.size,
-        uploaded: added.map(|pack| u64::from(pack.bytes)).sum(),
+        uploaded: 0,
         unreadable: catalog.unfinished.take().expect("it was begun").unreadable,
         deleted_ms: None,
         origin: request.origin.clone(),
         is_doubted: false,
+        data: None,
     };
     (catalog.last_number, catalog.upkeep.is_distrusted, catalog.is_final) = (number, false, false);
-    catalog.backups.push(backup.clone());
     backup
 }
 
@@ -240,7 +244,7 @@ struct Wanted {
     changes: Changes,
     merge: Merge,
     /// Packs that turned out to have no index.
-    damaged: BTreeSet<ObjectId>,
+    damaged: BTreeMap<ObjectId, Damage>,
 }
 
 impl Wanted {
@@ -252,7 +256,7 @@ impl Wanted {
             since: since.unwrap_or(0),
             changes: Changes::default(),
             merge: Merge::new(&writer.repository, writer.series, packs.unwrap_or_default()),
-            damaged: BTreeSet::new(),
+            damaged: BTreeMap::new(),
         }
     }
 
@@ -272,8 +276,8 @@ impl Wanted {
         }
         let shown = self.merge.at(block).await?;
         let reason = match shown.by {
-            Some((pack, Found::NoIndex(_))) => {
-                self.damaged.insert(pack.id);
+            Some((pack, Found::NoIndex(damage))) => {
+                self.damaged.insert(pack.id, damage);
                 Reason::Unknown
             }
             Some((_, Found::Unreadable)) => Reason::Unknown,

@@ -13,6 +13,9 @@ use uuid::Uuid;
 use crate::limits::HIDDEN_MS;
 use crate::names::{Generation, ObjectId};
 
+/// The time of deletion that makes the next writer free a backup.
+pub(crate) const DELETED_AT_ONCE: u64 = 0;
+
 /// Who may add backups to a series.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Display)]
 pub enum Owner {
@@ -37,6 +40,8 @@ pub struct Backup {
     pub size: u64,
     /// Bytes of the packs that it added.
     pub uploaded: u64,
+    /// At most so many of its blocks are data. `None` if an older version has written the catalog.
+    pub(crate) data: Option<u64>,
     /// Blocks that its source could not read. With any, it is *incomplete*.
     pub unreadable: u64,
     /// When it was deleted. It stays hidden for a day.
@@ -57,7 +62,8 @@ pub struct Origin {
     /// The type of its file system; empty for a raw device, and `None` if no use was declared.
     pub content: Option<String>,
     pub is_encrypted: bool,
-    /// The schedule that deletes the backup in time; else empty.
+    /// The schedule that deletes the backup in time; else empty. While another cluster owns the
+    /// series, `@` and the id of the schedule's cluster follow.
     pub schedule: String,
     /// NAMESPACE/NAME of the volume's claim in Kubernetes; else empty.
     pub claim: String,
@@ -71,6 +77,8 @@ pub enum State {
     Stored,
     /// It has a damaged pack, which may hold none of its blocks.
     Suspect,
+    /// It has an archived pack, and no damaged one.
+    Archived,
     Doubted,
     Incomplete,
     Deleted,
@@ -108,8 +116,10 @@ pub struct Pack {
     pub added: u32,
     /// The first backup after that which does not.
     pub dropped: Option<u32>,
-    /// The next backup drops it.
+    /// The pack cannot be read, so the next backup drops it.
     pub is_damaged: bool,
+    /// The reason is the pack's storage class.
+    pub is_archived: bool,
 }
 
 /// What writers remember to decide which packs to drop. No reader needs it.
@@ -123,7 +133,8 @@ pub(crate) struct Upkeep {
     pub(crate) credit: u64,
     /// Blocks of data that the newest backup found changed.
     pub(crate) changed: u64,
-    /// A catalog was lost, so its writer may yet delete packs that this one lists.
+    /// The next backup copies everything: its base was deleted or is doubted, or a catalog was lost
+    /// whose writer may yet delete packs that this catalog lists.
     pub(crate) is_distrusted: bool,
     pub(crate) checks: Option<Checks>,
     /// The label, the keys and the newest backup's packs are locked at least until then.
@@ -171,9 +182,49 @@ impl Backup {
     pub fn blocks(&self) -> u64 {
         self.size.div_ceil(BLOCK_SIZE_U64)
     }
+
+    /// When a deleted backup may be freed.
+    fn expires_ms(&self) -> Option<u64> {
+        Some(self.deleted_ms?.saturating_add(HIDDEN_MS))
+    }
+}
+
+impl Origin {
+    /// Whether a schedule of another cluster than the series' owner has made the backup.
+    pub fn is_foreign(&self) -> bool {
+        self.schedule.contains('@')
+    }
+
+    /// Keeps the schedules of cluster `to` from taking the backups of cluster `from` for their own,
+    /// and gives them back the backups that they made during an earlier ownership.
+    pub(crate) fn hand_over(&mut self, from: ClusterId, to: ClusterId) {
+        if !self.schedule.is_empty() && !self.is_foreign() {
+            self.schedule = format!("{}@{from}", self.schedule);
+        }
+        if let Some(name) = self.schedule.strip_suffix(&format!("@{to}")) {
+            self.schedule = name.to_owned();
+        }
+    }
+}
+
+/// The space of deleted backups that is not free yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Deferred {
+    /// Bytes that writers free once the backups can no longer be undeleted.
+    pub bytes: u64,
+    /// Milliseconds until the first and the last of those backups expire; `None` without bytes.
+    pub after_ms: Option<(u64, u64)>,
+    /// Further bytes that stay until the next backup has been built on the deleted newest one.
+    pub base_bytes: u64,
 }
 
 impl Pack {
+    /// Whether any of the backups has the pack. Their numbers are in ascending order.
+    fn is_in_any(&self, backups: &[u32]) -> bool {
+        let first = backups.get(backups.partition_point(|number| *number < self.added));
+        first.is_some_and(|number| self.is_in(*number))
+    }
+
     /// Whether the backup with this number has it.
     pub fn is_in(&self, backup: u32) -> bool {
         self.added <= backup && self.dropped.is_none_or(|dropped| backup < dropped)
@@ -186,7 +237,7 @@ impl Pack {
 }
 
 impl Catalog {
-    pub fn packs_of(&self, backup: u32) -> impl Iterator<Item = &Pack> {
+    pub fn packs_of(&self, backup: u32) -> impl Iterator<Item = &Pack> + Clone {
         self.packs.iter().filter(move |pack| pack.is_in(backup))
     }
 
@@ -194,15 +245,32 @@ impl Catalog {
     pub fn states(&self) -> impl DoubleEndedIterator<Item = (&Backup, State)> {
         let damaged = Vec::from_iter(self.packs.iter().filter(|pack| pack.is_damaged));
         self.backups.iter().map(move |backup| {
+            let own = damaged.iter().filter(|pack| pack.is_in(backup.number));
             let state = match backup {
                 Backup { deleted_ms: Some(_), .. } => State::Deleted,
                 Backup { is_doubted: true, .. } => State::Doubted,
                 Backup { unreadable: 1.., .. } => State::Incomplete,
-                _ if damaged.iter().any(|pack| pack.is_in(backup.number)) => State::Suspect,
-                _ => State::Stored,
+                _ => match own.map(|pack| pack.is_archived).min() {
+                    Some(false) => State::Suspect,
+                    Some(true) => State::Archived,
+                    None => State::Stored,
+                },
             };
             (backup, state)
         })
+    }
+
+    /// At most so many bytes of data are written to restore a backup, or to update a volume that
+    /// equals the earlier backup `since`. `None` if the catalog cannot tell closely enough.
+    pub fn bytes_to_write(&self, backup: &Backup, since: Option<u32>) -> Option<u64> {
+        let is_last = backup.number == self.last_number;
+        let count = |since: u32| -> u64 {
+            let packs = self.packs_of(backup.number).filter(|pack| pack.added > since);
+            packs.map(|pack| u64::from(if is_last { pack.shown } else { pack.held })).sum()
+        };
+        let all = backup.data.or_else(|| is_last.then(|| count(0)));
+        let blocks = all.into_iter().chain(since.map(count)).min()?;
+        Some(blocks.min(backup.blocks()) * BLOCK_SIZE_U64)
     }
 
     /// The newest backup, if it is whole and its owner has given the series up with it.
@@ -236,34 +304,63 @@ impl Catalog {
     }
 
     /// Forgets the unfinished backup and undoes its drops. Returns its packs.
-    pub(crate) fn discard_unfinished(&mut self) -> Vec<ObjectId> {
+    pub(crate) fn discard_unfinished(&mut self) -> Vec<Pack> {
         let number = self.next_number();
         self.unfinished = None;
         for pack in self.packs.iter_mut().filter(|pack| pack.dropped == Some(number)) {
             pack.dropped = None;
         }
-        self.packs.extract_if(.., |pack| pack.added == number).map(|pack| pack.id).collect()
+        self.packs.extract_if(.., |pack| pack.added == number).collect()
     }
 
-    /// Forgets the backups that have been deleted for a day. Returns the packs that none has now.
+    /// The numbers of the backups that stay at that time, with that of the unfinished one.
     ///
-    /// The next backup builds on the newest, so that one goes only with all others.
-    pub(crate) fn purge(&mut self, now_ms: u64) -> Vec<ObjectId> {
-        let has_expired = |backup: &Backup| {
-            backup.deleted_ms.is_some_and(|at| now_ms.saturating_sub(at) >= HIDDEN_MS)
+    /// With `keeps_base`, the newest backup outlasts its day of being hidden, because the next
+    /// backup would otherwise copy everything.
+    fn staying(&self, now_ms: u64, keeps_base: bool) -> Vec<u32> {
+        let has_expired = |backup: &Backup| backup.expires_ms().is_some_and(|at| at <= now_ms);
+        let is_wanted = keeps_base && !self.backups.iter().all(has_expired);
+        let is_base = |backup: &Backup| {
+            let is_wanted = is_wanted && backup.deleted_ms != Some(DELETED_AT_ONCE);
+            backup.number == self.last_number && (is_wanted || self.unfinished.is_some())
         };
-        let newest = self.backups.last().map(|backup| backup.number);
-        let keeps_newest = self.unfinished.is_some() || !self.backups.iter().all(has_expired);
-        self.backups.retain(|backup| {
-            !has_expired(backup) || (keeps_newest && Some(backup.number) == newest)
-        });
-        let mut numbers: Vec<u32> = self.backups.iter().map(|backup| backup.number).collect();
-        numbers.extend(self.unfinished.as_ref().map(|_| self.next_number()));
-        let is_unused = |pack: &mut Pack| {
-            let first = numbers.get(numbers.partition_point(|number| *number < pack.added));
-            !first.is_some_and(|number| pack.is_in(*number))
+        let staying = self.backups.iter().filter(|backup| !has_expired(backup) || is_base(backup));
+        let unfinished = self.unfinished.as_ref().map(|_| self.next_number());
+        staying.map(|backup| backup.number).chain(unfinished).collect()
+    }
+
+    /// Forgets the deleted backups that have expired. Returns the packs that no backup has now.
+    pub(crate) fn purge(&mut self, now_ms: u64, keeps_base: bool) -> Vec<Pack> {
+        let staying = self.staying(now_ms, keeps_base);
+        self.backups.retain(|backup| staying.binary_search(&backup.number).is_ok());
+        if self.lacks_last() {
+            (self.upkeep.is_distrusted, self.is_final) = (true, false);
+        }
+        self.packs.extract_if(.., |pack| !pack.is_in_any(&staying)).collect()
+    }
+
+    /// Whether the last backup that was made is gone, and older ones are left.
+    pub(crate) fn lacks_last(&self) -> bool {
+        self.backups.last().is_some_and(|backup| backup.number != self.last_number)
+    }
+
+    /// What later writers will free, after [`Self::purge`] with the same arguments.
+    pub(crate) fn deferred(&self, now_ms: u64, keeps_base: bool) -> Deferred {
+        let bytes_without = |staying: &[u32]| -> u64 {
+            let unused = self.packs.iter().filter(|pack| !pack.is_in_any(staying));
+            unused.map(|pack| u64::from(pack.bytes)).sum()
         };
-        self.packs.extract_if(.., is_unused).map(|pack| pack.id).collect()
+        let staying = self.staying(u64::MAX, keeps_base);
+        let bytes = bytes_without(&staying);
+        let going = self.backups.iter().filter(|one| staying.binary_search(&one.number).is_err());
+        let after_ms = going.filter_map(Backup::expires_ms).map(|at| at.saturating_sub(now_ms));
+        // A base that has expired goes only with the last of the others.
+        let first_ms = after_ms.clone().filter(|ms| *ms > 0).min();
+        Deferred {
+            bytes,
+            after_ms: first_ms.zip(after_ms.max()).filter(|_| bytes > 0),
+            base_bytes: bytes_without(&self.staying(u64::MAX, false)) - bytes,
+        }
     }
 }
 

@@ -3,15 +3,49 @@
 //! Packs are read to find damage. The newest backup is compared with its source to find a change
 //! that was not reported, which every later backup would lack (hazard **missed-change**).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use futures_util::{StreamExt, TryStreamExt, stream};
+
 use crate::backup::Source;
-use crate::catalog::{Backup, Checks};
+use crate::catalog::{Backup, Checks, Pack};
 use crate::error::{Damage, Error};
 use crate::reader::Reader;
+use crate::store::random;
 use crate::verify::read_pack;
 use crate::writer::Writer;
+
+/// Packs of the newest backup that each check tries to read: all of 4 GiB, and a sample of more.
+const PROBES_MAX: usize = 64;
+
+const PROBES_AT_ONCE: usize = 16;
+
+/// Finds the packs of the newest backup that the store lists but does not return, and marks them.
+/// A policy or an encryption key affects many packs, so all are tried if one of a sample fails.
+pub async fn probe_packs(writer: &mut Writer) -> Result<(), Error> {
+    let (repository, series, catalog) = (&writer.repository, writer.series, &writer.catalog);
+    let packs = catalog.packs_of(catalog.last_number).filter(|pack| !pack.is_damaged);
+    let step = packs.clone().count().div_ceil(PROBES_MAX).max(1);
+    let first = usize::from_le_bytes(random(&*repository.system)) % step;
+    let probe = async |pack: &Pack| {
+        let name = series.pack(pack.id);
+        let problem = repository.store.get(&name, 0..1).await?.err();
+        Ok::<_, Error>(problem.map(|problem| (pack.id, problem.of(&name))))
+    };
+    let probe_every = async |first, step| {
+        let probes = stream::iter(packs.clone().skip(first).step_by(step)).map(probe);
+        let failed = probes.buffered(PROBES_AT_ONCE).try_filter_map(async |found| Ok(found));
+        failed.try_collect::<BTreeMap<_, _>>().await
+    };
+    let mut failed = probe_every(first, step).await?;
+    if step > 1 && !failed.is_empty() {
+        failed = probe_every(0, 1).await?;
+    }
+    drop(packs);
+    writer.mark_damaged(&failed);
+    Ok(())
+}
 
 /// Begins the first period now. A wrong clock or a long pause costs at most one whole check.
 fn checks(writer: &mut Writer, period_ms: u64) -> (&mut Checks, u64) {
@@ -50,7 +84,7 @@ pub async fn read_packs(
         before(pack.bytes.into()).await;
         let damage =
             read_pack(&writer.repository, writer.series, pack, &mut BTreeSet::new()).await?;
-        pack.is_damaged = damage.is_some();
+        pack.note(damage.as_ref().map(|damage| &damage.problem));
         found.extend(damage);
         (done.packs_ms, done.pack_added, done.pack_first) = (due_ms, pack.added, pack.end);
     }
@@ -87,7 +121,7 @@ pub async fn compare(
         writer.mark_doubted();
         return Ok(Compared::Differs(block));
     }
-    writer.mark_damaged(&reader.damaged().keys().copied().collect());
+    writer.mark_damaged(reader.damaged());
     Ok(reader.damaged().values().next().cloned().map_or(Compared::Same, Compared::Damaged))
 }
 

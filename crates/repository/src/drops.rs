@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::catalog::{Backup, Catalog, Pack};
 use crate::error::Error;
+use crate::holes::ShownHoles;
 use crate::limits::{DAY_MS, Shape};
 use crate::merge::{Found, Merge};
 use crate::writer::Writer;
@@ -38,12 +39,12 @@ fn live(catalog: &mut Catalog) -> impl Iterator<Item = &mut Pack> {
 }
 
 /// At least the blocks of data of the newest backup.
-fn data(catalog: &Catalog) -> u64 {
+pub(crate) fn data(catalog: &Catalog) -> u64 {
     catalog.packs_of(catalog.last_number).map(|pack| u64::from(pack.shown)).sum()
 }
 
 /// Once enough has changed, reads all indexes of the backup that has just been made. It does
-/// without the packs that show nothing.
+/// without the packs that show nothing, or only holes that it can take over.
 pub(crate) async fn recount(writer: &mut Writer, newest: &Backup) -> Result<(), Error> {
     let uncounted = writer.catalog.upkeep.uncounted;
     if uncounted == 0 || uncounted < data(&writer.catalog) * RECOUNT_PERCENT / 100 {
@@ -52,31 +53,33 @@ pub(crate) async fn recount(writer: &mut Writer, newest: &Backup) -> Result<(), 
     let packs = writer.catalog.packs_of(newest.number).collect();
     let mut merge = Merge::new(&writer.repository, writer.series, packs);
     let (mut block, mut counts) = (0, BTreeMap::new());
+    let mut holes = ShownHoles::new(&writer.catalog, newest.number);
     while block < newest.blocks() {
         let shown = merge.at(block).await?;
         let end = shown.end.min(newest.blocks());
         if let Some((pack, found)) = shown.by {
-            let (data, is_damaged) = counts.entry(pack.id).or_insert((0, false));
+            let (data, problem) = counts.entry(pack.id).or_insert((0, None));
+            holes.note(&pack, &found, block..end);
             match found {
                 Found::Data(_) => *data += (end - block) as u32,
-                Found::NoIndex(_) => *is_damaged = true,
+                Found::NoIndex(damage) => *problem = Some(damage.problem),
                 Found::Hole | Found::Unreadable => {}
             }
         }
         block = end;
     }
     // A pack without an index only seems to hide all below it, and may be put back.
-    let is_exact = counts.values().all(|(_, is_damaged)| !is_damaged);
+    let is_exact = counts.values().all(|(_, problem)| problem.is_none());
     for pack in live(&mut writer.catalog) {
         match counts.get(&pack.id) {
-            Some((_, true)) => pack.is_damaged = true,
-            Some((data, false)) if is_exact => pack.shown = *data,
+            Some((_, Some(problem))) => pack.note(Some(problem)),
+            Some((data, None)) if is_exact => pack.shown = *data,
             None if is_exact => (pack.shown, pack.dropped) = (0, Some(newest.number)),
             _ => {}
         }
     }
     writer.catalog.upkeep.uncounted = if is_exact { 0 } else { uncounted };
-    Ok(())
+    if is_exact { holes.take_over(writer).await } else { Ok(()) }
 }
 
 /// The emptiest first, as far as the credit goes.

@@ -19,7 +19,7 @@ pub struct StoreError {
     pub problem: String,
 }
 
-/// An object that is not as it was written.
+/// An object that cannot be read as it was written.
 #[derive(Clone, Debug, Error, PartialEq, Eq, PartialOrd, Ord)]
 #[error("{name} {problem}")]
 pub struct Damage {
@@ -27,12 +27,20 @@ pub struct Damage {
     pub problem: Problem,
 }
 
-#[derive(Clone, Copy, Debug, Error, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Error, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Problem {
     #[error("is missing")]
     Missing,
     #[error("cannot be read from its disk")]
     Unreadable,
+    #[error(
+        "is archived (restore the object, and copy it to a storage class that can be read \
+         immediately)"
+    )]
+    Archived,
+    /// The store returns other objects, but answers reads of this object with these words.
+    #[error("is not returned by the store ({0})")]
+    Refused(String),
     #[error("is truncated")]
     Truncated,
     #[error("has bytes after its end")]
@@ -52,6 +60,12 @@ pub enum Problem {
 }
 
 impl Problem {
+    /// Whether the object may be intact although the store does not return the object. No writer
+    /// deletes or abandons such an object as damaged.
+    pub fn is_withheld(&self) -> bool {
+        matches!(self, Self::Archived | Self::Refused(_))
+    }
+
     pub(crate) fn of(self, name: &str) -> Damage {
         Damage { name: name.to_owned(), problem: self }
     }
@@ -67,7 +81,7 @@ pub enum Error {
     Source(String),
     #[error(
         "there is no repository at this location. Check the URL (and that a directory is \
-         mounted), or create a repository with `ballast-backup init`"
+         mounted). Only for a new repository, run `ballast-backup init`"
     )]
     NoRepository,
     #[error("a repository already exists at this location")]
@@ -119,6 +133,8 @@ pub enum Error {
          continue without it by running `ballast-backup repair NAME --discard`"
     )]
     CatalogLost(Damage),
+    #[error("{0}, and may list newer backups than the other catalogs. Make the catalog readable")]
+    CatalogWithheld(Damage),
     #[error(
         "no catalog of these backups is readable. Restore the catalogs from a copy of the \
          repository, or discard all these backups by removing series/{0}"

@@ -13,6 +13,7 @@ mod catalog;
 pub mod checks;
 mod drops;
 mod error;
+mod holes;
 pub mod limits;
 mod lock;
 mod merge;
@@ -30,7 +31,7 @@ mod wire;
 mod writer;
 
 pub use backup::{Changes, Request, Source, back_up};
-pub use catalog::{Backup, Catalog, Origin, Owner, Pack, State, Unfinished};
+pub use catalog::{Backup, Catalog, Deferred, Origin, Owner, Pack, State, Unfinished};
 pub use error::{Damage, Error, Problem, StoreError};
 pub use limits::Shape;
 pub use names::{Fingerprint, Generation, ObjectId, SeriesId};

@@ -50,7 +50,7 @@ impl ObjectId {
     }
 
     /// `None` for what others have put into the folder.
-    pub(crate) fn parse(name: &str) -> Option<Self> {
+    pub fn parse(name: &str) -> Option<Self> {
         let (generation, number) = name.split_once('.')?;
         let (generation_number, generation_id) = generation.split_once('-')?;
         let id = Self {

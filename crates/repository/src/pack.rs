@@ -107,10 +107,10 @@ impl Index {
         let IndexV1 { frame_blocks, frame_bytes, runs } =
             IndexV1::decode(frame).map_err(|_| Problem::Invalid("its index is not protobuf"))?;
         let runs = Runs { encoded: runs, end: 0, data: 0 };
-        let (mut rest, invalid) = (runs.clone(), Problem::Invalid("its index has a wrong run"));
-        let first = rest.try_next().ok_or(invalid)?.blocks.start;
+        let (mut rest, invalid) = (runs.clone(), || Problem::Invalid("its index has a wrong run"));
+        let first = rest.try_next().ok_or_else(invalid)?.blocks.start;
         while !rest.encoded.is_empty() {
-            rest.try_next().ok_or(invalid)?;
+            rest.try_next().ok_or_else(invalid)?;
         }
         let fits = rest.data <= PACK_BLOCKS_MAX
             && (1..=FRAME_BYTES_MAX / BLOCK_SIZE).contains(&(frame_blocks as usize))
@@ -215,9 +215,18 @@ impl PackBuilder {
             added,
             dropped: None,
             is_damaged: false,
+            is_archived: false,
         };
         let unreadable = self.runs.iter().filter(|(_, kind)| *kind == Kind::Unreadable);
         Built { pack, parts, unreadable: unreadable.map(|(run, _)| run.end - run.start).sum() }
+    }
+}
+
+impl Pack {
+    /// Records the result of reading the pack.
+    pub(crate) fn note(&mut self, problem: Option<&Problem>) {
+        self.is_damaged = problem.is_some();
+        self.is_archived = problem == Some(&Problem::Archived);
     }
 }
 
@@ -253,7 +262,7 @@ impl Opening {
         let Self { pack, name, head } = self;
         let head = head.await?;
         let open = || {
-            let head = head.as_ref().map_err(|problem| *problem)?;
+            let head = head.as_ref().map_err(Problem::clone)?;
             let frame =
                 head.get(HEADER_BYTES..pack.head_bytes as usize).ok_or(Problem::Truncated)?;
             let cipher = Cipher::of(repository.secret(), &name, head)?;
@@ -325,7 +334,7 @@ impl PackReader {
     fn open(&self, frame: usize) -> Result<Bytes, Problem> {
         let ((frames, stored), index) = (&self.fetched, &self.index);
         let at = |frame: usize| (index.offsets[frame] - index.offsets[frames.start]) as usize;
-        let stored = stored.as_ref().map_err(|problem| *problem)?;
+        let stored = stored.as_ref().map_err(Problem::clone)?;
         let sealed = stored.get(at(frame)..at(frame + 1)).ok_or(Problem::Truncated)?;
         let blocks = index.frame_blocks.min(index.held - frame as u32 * index.frame_blocks);
         let bytes = blocks as usize * BLOCK_SIZE;

@@ -6,20 +6,26 @@
 //! The objects in `keys` hold the master key and the repository's id, sealed under one key file
 //! each. Without one, no backup can be read. So each is stored twice, with the same bytes, which
 //! lets the holder of another key compare them.
+//!
+//! A store may expire objects by age, so each writer puts the label and the keys again. That could
+//! bring back a key which is being removed. So a *tombstone* records the sums of the removed
+//! objects, and writers delete exactly those objects again. A key added anew has other sums.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use bytes::Bytes;
 use futures_util::TryStreamExt;
+use futures_util::future::{join_all, try_join, try_join_all};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use crate::error::{Damage, Error, Problem, split_damage};
+use crate::error::{Damage, Error, Problem, StoreError, split_damage};
 use crate::limits::{FORMAT, SMALL_OBJECT_BYTES_MAX};
 use crate::names::{Fingerprint, SeriesId};
 use crate::sealed::{Secret, open_all, seal_all};
-use crate::store::{Store, System, random};
+use crate::store::{Part, Pending, Store, System, random};
 
 /// A repository whose key is known. Clones are cheap.
 #[derive(Clone)]
@@ -87,7 +93,8 @@ impl Repository {
                 Err(_) => {}
             }
         }
-        let known: Vec<_> = list_keys(&*store).await?.iter().map(ToString::to_string).collect();
+        let known: Vec<_> =
+            list_keys(&*store).await?.present.iter().map(ToString::to_string).collect();
         Err(match damaged {
             Some(damage) => damage.into(),
             None if !known.is_empty() => Error::WrongKey { given, known: known.join(" or ") },
@@ -99,6 +106,11 @@ impl Repository {
     /// Chosen when it was made.
     pub fn id(&self) -> Uuid {
         self.master.repository
+    }
+
+    /// The same repository, whose requests pass through a wrapper of its store.
+    pub fn through(&self, wrap: impl FnOnce(Rc<dyn Store>) -> Rc<dyn Store>) -> Self {
+        Self { store: wrap(self.store.clone()), ..self.clone() }
     }
 
     pub(crate) fn secret(&self) -> &Secret {
@@ -127,7 +139,43 @@ impl Repository {
     /// Writes its label and the copies for the key in use, which also mends them.
     pub async fn put_basics(&self) -> Result<(), Error> {
         self.add_key(&self.key).await?;
-        Ok(self.store.put(Self::LABEL, vec![encode_label(self.id()).into()]).await?)
+        Ok(self.put_label().await?)
+    }
+
+    fn put_label(&self) -> Pending<()> {
+        self.store.put(Self::LABEL, vec![encode_label(self.id()).into()])
+    }
+
+    /// Puts the label and the keys again, so that they are no older than the newest catalog. A
+    /// store that locks backups has its locks renewed instead.
+    pub(crate) async fn refresh(&self) -> Result<(), Error> {
+        if self.store.locks().is_some() {
+            return Ok(());
+        }
+        let before = list_keys(&*self.store).await?;
+        if before.present.is_empty() {
+            // This process may have the last copy of the master key.
+            return self.put_basics().await;
+        }
+        let keys = StoredKey::get_all(&*self.store, &before.present, &before).await?;
+        let valid = keys.iter().filter(|key| !key.is_removed);
+        let puts = valid.flat_map(|key| key.put_again(&*self.store)).chain([self.put_label()]);
+        // Even a put that has failed may have brought a removed key back.
+        let results = join_all(Vec::from_iter(puts)).await;
+        self.finish_removals().await?;
+        Ok(results.into_iter().collect::<Result<(), _>>()?)
+    }
+
+    /// Deletes the objects of removed keys, unless no other key would be left.
+    async fn finish_removals(&self) -> Result<(), Error> {
+        let listed = list_keys(&*self.store).await?;
+        let mut keys =
+            StoredKey::get_all(&*self.store, &(&listed.present & &listed.removed), &listed).await?;
+        keys.retain(|key| key.is_removed);
+        if (1..listed.present.len()).contains(&keys.len()) {
+            self.store.delete(keys.iter().flat_map(|key| key.key.copies()).collect()).await?;
+        }
+        Ok(())
     }
 
     pub fn key_in_use(&self) -> Fingerprint {
@@ -135,7 +183,7 @@ impl Repository {
     }
 
     pub async fn keys(&self) -> Result<BTreeSet<Fingerprint>, Error> {
-        list_keys(&*self.store).await
+        Ok(list_keys(&*self.store).await?.present)
     }
 
     /// Stores both copies for this key.
@@ -157,6 +205,8 @@ impl Repository {
         if !self.keys().await?.contains(&key) {
             return Err(Error::NoSuchKey(key));
         }
+        let sums = get_copies(&*self.store, key).await?.into_iter().flatten();
+        self.store.put(&key.tombstone(), sums.map(|copy| sum_of(&copy)).collect()).await?;
         self.store.delete(key.copies().into()).await?;
         // The holder of that key may have removed ours meanwhile, which would leave none.
         match self.keys().await?.contains(&self.key_in_use()) {
@@ -180,6 +230,7 @@ impl Repository {
 }
 
 const KEYS_FOLDER: &str = "keys";
+const TOMBSTONE: &str = "removed";
 
 impl Fingerprint {
     pub fn of(key: &Secret) -> Self {
@@ -193,6 +244,10 @@ impl Fingerprint {
 
     pub(crate) fn copies(self) -> [String; 2] {
         [1, 2].map(|copy| format!("{}.{copy}", self.sealed_as()))
+    }
+
+    fn tombstone(self) -> String {
+        format!("{}.{TOMBSTONE}", self.sealed_as())
     }
 }
 
@@ -218,30 +273,86 @@ impl Master {
             return Err(Problem::TooLong);
         }
         let invalid = Problem::Invalid("it holds no master key");
-        let (repository, secret) = plain.split_first_chunk().ok_or(invalid)?;
+        let (repository, secret) = plain.split_first_chunk().ok_or(invalid.clone())?;
         let secret = Secret(Zeroizing::new(secret.try_into().map_err(|_| invalid)?));
         Ok(Self { repository: Uuid::from_bytes(*repository), secret })
     }
 }
 
-/// The keys that have at least one copy.
-async fn list_keys(store: &dyn Store) -> Result<BTreeSet<Fingerprint>, Error> {
-    let (mut listing, mut keys) = (store.list(KEYS_FOLDER), BTreeSet::new());
+#[derive(Default)]
+struct Keys {
+    /// The keys that have at least one copy.
+    present: BTreeSet<Fingerprint>,
+    /// The keys that have a tombstone.
+    removed: BTreeSet<Fingerprint>,
+}
+
+async fn list_keys(store: &dyn Store) -> Result<Keys, Error> {
+    let (mut listing, mut keys) = (store.list(KEYS_FOLDER), Keys::default());
     while let Some(object) = listing.try_next().await? {
-        let key = object.name.strip_suffix(".1").or(object.name.strip_suffix(".2"));
-        keys.extend(key.and_then(Fingerprint::parse));
+        match object.name.split_once('.') {
+            Some((key, "1" | "2")) => keys.present.extend(Fingerprint::parse(key)),
+            Some((key, TOMBSTONE)) => keys.removed.extend(Fingerprint::parse(key)),
+            _ => {}
+        }
     }
     Ok(keys)
+}
+
+async fn get_copies(store: &dyn Store, key: Fingerprint) -> Result<[Part; 2], StoreError> {
+    let [first, second] = key.copies().map(|name| store.get(&name, 0..SMALL_OBJECT_BYTES_MAX));
+    try_join(first, second).await.map(Into::into)
+}
+
+fn sum_of(copy: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(digest(&SHA256, copy).as_ref())
+}
+
+/// The objects of a key, as far as they can be read.
+struct StoredKey {
+    key: Fingerprint,
+    copies: [Part; 2],
+    /// The key's tombstone names these objects.
+    is_removed: bool,
+}
+
+impl StoredKey {
+    async fn get_all(
+        store: &dyn Store,
+        keys: &BTreeSet<Fingerprint>,
+        listed: &Keys,
+    ) -> Result<Vec<Self>, StoreError> {
+        let get = async |&key: &Fingerprint| {
+            let copies = get_copies(store, key).await?;
+            let sums = match listed.removed.contains(&key) {
+                true => store.get(&key.tombstone(), 0..SMALL_OBJECT_BYTES_MAX).await?.ok(),
+                false => None,
+            };
+            let is_named = |copy: &Bytes| {
+                let sum = sum_of(copy);
+                sums.as_ref().is_some_and(|sums| sums.chunks(sum.len()).any(|named| sum == named))
+            };
+            let is_removed = copies.iter().flatten().map(is_named).min() == Some(true);
+            Ok(Self { key, copies, is_removed })
+        };
+        try_join_all(keys.iter().map(get)).await
+    }
+
+    /// Puts each copy with the bytes that the copy has, or else with those of the other copy.
+    fn put_again(&self, store: &dyn Store) -> Vec<Pending<()>> {
+        let [first, second] = self.copies.each_ref().map(|copy| copy.as_ref().ok());
+        let contents = self.key.copies().into_iter().zip([first.or(second), second.or(first)]);
+        contents.filter_map(|(name, bytes)| Some(store.put(&name, vec![bytes?.clone()]))).collect()
+    }
 }
 
 /// What can be found wrong with a key's copies without that key.
 async fn compare_copies(store: &dyn Store, key: Fingerprint) -> Result<Option<Damage>, Error> {
     let [first, second] = key.copies();
-    let get = |name: &str| store.get(name, 0..SMALL_OBJECT_BYTES_MAX);
-    Ok(match (get(&first).await?, get(&second).await?) {
-        (Err(problem), _) => Some(problem.of(&first)),
-        (_, Err(problem)) => Some(problem.of(&second)),
-        (one, other) => (one != other).then(|| Problem::Differs.of(&first)),
+    Ok(match get_copies(store, key).await? {
+        [Err(problem), _] => Some(problem.of(&first)),
+        [_, Err(problem)] => Some(problem.of(&second)),
+        [one, other] => (one != other).then(|| Problem::Differs.of(&first)),
     })
 }
 

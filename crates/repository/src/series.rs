@@ -33,6 +33,17 @@ impl Newest {
         damaged.map(|(_, damage)| damage).or(self.gone.as_ref())
     }
 
+    /// Why no writer may go on from this catalog, if the newest catalog is lost.
+    pub fn why_lost(&self, series: SeriesId) -> Option<Error> {
+        let lost = self.lost()?;
+        let mut damaged = self.damaged.iter().map(|(_, damage)| damage);
+        Some(match (damaged.find(|damage| damage.problem.is_withheld()), self.id) {
+            (Some(withheld), _) => Error::CatalogWithheld(withheld.clone()),
+            (None, None) => Error::NoCatalog(series),
+            (None, Some(_)) => Error::CatalogLost(lost.clone()),
+        })
+    }
+
     /// The catalog that should follow it, with the same contents.
     pub(crate) fn copy(&self) -> Option<ObjectId> {
         let id = self.id.filter(|_| self.is_repeated)?;
@@ -81,8 +92,16 @@ impl Repository {
         committed: Option<Generation>,
     ) -> Result<Newest, Error> {
         let mut newest = Newest::default();
-        for id in catalogs(listed).rev() {
-            match split_damage(self.read_catalog(series, id).await)? {
+        let mut ids = catalogs(listed).rev().peekable();
+        while let Some(id) = ids.next() {
+            let (id, read) = match self.read_catalog(series, id).await {
+                Err(Error::Store(error)) => {
+                    let twin = self.read_twin(series, id, ids.peek().copied()).await;
+                    twin.map(|(id, catalog)| (id, Ok((catalog, true)))).ok_or(error)?
+                }
+                read => (id, read),
+            };
+            match split_damage(read)? {
                 Ok(found) => {
                     ((newest.catalog, newest.is_repeated), newest.id) = (found, Some(id));
                     break;
@@ -96,6 +115,18 @@ impl Repository {
         newest.gone =
             gone.map(|writer| Problem::Missing.of(&format!("{}/{writer}.*", series.catalogs())));
         Ok(newest)
+    }
+
+    /// The catalog `below`, if it has the same contents as the catalog `failed`.
+    async fn read_twin(
+        &self,
+        series: SeriesId,
+        failed: ObjectId,
+        below: Option<ObjectId>,
+    ) -> Option<(ObjectId, Catalog)> {
+        let twin = below.filter(|id| *id == failed.generation().object(failed.number() - 1))?;
+        let (catalog, is_repeated) = self.read_catalog(series, twin).await.ok()?;
+        is_repeated.then_some((twin, catalog))
     }
 
     pub(crate) async fn read_catalog(

@@ -44,6 +44,7 @@ pub(crate) fn made_up_pack(nth: u32) -> Pack {
         added: 1,
         dropped: None,
         is_damaged: false,
+        is_archived: false,
     }
 }
 
@@ -69,8 +70,9 @@ impl Store for World {
         let kept = if name.contains("/packs/") { Bytes::new() } else { parts.concat().into() };
         let mut objects = self.objects.borrow_mut();
         // Only the newest catalog is read.
+        let is_catalog = name.contains("/catalogs/") && !kept.is_empty();
         let older =
-            objects.iter_mut().filter(|object| object.0.contains("/catalogs/") && !kept.is_empty());
+            objects.iter_mut().filter(|object| object.0.contains("/catalogs/") && is_catalog);
         older.for_each(|(_, bytes)| *bytes = Bytes::new());
         objects.insert(name.to_owned(), kept);
         self.answer(()).inspect(move |_| drop(parts)).boxed_local()
@@ -84,12 +86,16 @@ impl Store for World {
         let objects = self.objects.borrow();
         let real = Vec::from_iter(objects.iter().filter_map(|(name, bytes)| {
             let name = name.strip_prefix(folder)?.trim_start_matches('/').to_owned();
-            Some(Listed { name, bytes: bytes.len() as u64 })
+            Some(Listed { name, bytes: bytes.len() as u64, is_archived: false })
         }));
         let count = if folder == SERIES.packs() { self.made_up.get() } else { 0 };
         let pages = (u64::from(count) + real.len() as u64).div_ceil(LIST_PAGE as u64).max(1);
         self.requests.set(self.requests.get() + pages);
-        let listed = |pack: Pack| Listed { name: pack.id.to_string(), bytes: pack.bytes.into() };
+        let listed = |pack: Pack| Listed {
+            name: pack.id.to_string(),
+            bytes: pack.bytes.into(),
+            is_archived: false,
+        };
         stream::iter((0..count).map(made_up_pack).map(listed).chain(real)).map(Ok).boxed_local()
     }
 
@@ -160,6 +166,7 @@ impl Volume {
             deleted_ms: None,
             origin: None,
             is_doubted: false,
+            data: None,
         });
         writer.catalog.last_number = 1;
         volume.world.made_up.set(packs);
@@ -193,7 +200,7 @@ impl Volume {
 }
 
 #[test]
-fn an_unchanged_full_tebibyte_takes_twelve_requests_but_for_the_daily_list_of_its_packs() {
+fn an_unchanged_full_tebibyte_takes_nineteen_requests_but_for_the_daily_list_of_its_packs() {
     let mut volume = Volume::with_packs(16_384);
     let [listing, plain] = [(); 2].map(|()| {
         let before = volume.world.requests.get();
@@ -201,7 +208,8 @@ fn an_unchanged_full_tebibyte_takes_twelve_requests_but_for_the_daily_list_of_it
         volume.world.requests.get() - before
     });
     println!("requests: {plain}, and {listing} with a list of the packs");
-    assert!(plain <= 12 && listing == plain + 17, "{plain}, {listing}");
+    // Seven of them put the label and the key again.
+    assert!(plain <= 19 && listing == plain + 17, "{plain}, {listing}");
 }
 
 mod long {

@@ -13,14 +13,17 @@ use crate::limits::DAY_MS;
 /// is dropped or has failed.
 pub type Pending<T> = LocalBoxFuture<'static, Result<T, StoreError>>;
 
-/// A part of an object, or [`Problem::Missing`], or [`Problem::Unreadable`].
+/// A part of an object, or the reason why the store has none: the object is missing, unreadable,
+/// archived or refused.
 pub type Part = Result<Bytes, Problem>;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listed {
     /// Its name below the folder.
     pub name: String,
     pub bytes: u64,
+    /// The object's storage class cannot be read immediately.
+    pub is_archived: bool,
 }
 
 /// Objects by name. A put is atomic and durable, and every list that begins after it shows it.
@@ -41,6 +44,11 @@ pub trait Store {
 
     /// Removes those of the objects that exist.
     fn delete(&self, names: Vec<String>) -> Pending<()>;
+
+    /// Whether a put has shown that deleted objects stay in the store as old versions.
+    fn keeps_versions(&self) -> bool {
+        false
+    }
 
     /// If backups in it are to be locked.
     fn locks(&self) -> Option<&dyn Locks> {

@@ -19,8 +19,8 @@ pub struct Report {
     /// The first problem of each damaged object.
     pub damage: Vec<Damage>,
     /// The packs among those.
-    pub packs: BTreeSet<ObjectId>,
-    /// The catalogs among those.
+    pub packs: BTreeMap<ObjectId, Damage>,
+    /// The catalogs among those, except withheld ones.
     pub catalogs: BTreeSet<ObjectId>,
     /// For each backup that a restore would not get whole, the blocks that it would lack.
     pub lost: BTreeMap<u32, u64>,
@@ -41,7 +41,7 @@ pub async fn verify(
             match split_damage(repository.read_catalog(series, id).await)? {
                 // A writer may have deleted it since it was listed.
                 Err(damage) if damage.problem != Problem::Missing => {
-                    report.catalogs.insert(id);
+                    report.catalogs.extend((!damage.problem.is_withheld()).then_some(id));
                     report.damage.push(damage);
                 }
                 _ => {}
@@ -54,16 +54,16 @@ pub async fn verify(
     for pack in catalog.packs.iter().filter(|pack| only.is_none_or(|number| pack.is_in(number))) {
         report.bytes += u64::from(pack.bytes);
         if let Some(damage) = read_pack(repository, series, pack, &mut bad_frames).await? {
-            report.packs.insert(pack.id);
+            report.packs.insert(pack.id, damage.clone());
             report.damage.push(damage);
         }
     }
-    let asked = only.unwrap_or(catalog.last_number);
+    let asked = only.or(catalog.backups.last().map(|backup| backup.number)).unwrap_or(0);
     for backup in
         catalog.backups.iter().filter(|backup| only.is_none_or(|only| only == backup.number))
     {
         // Merging all packs for each of 5,000 backups would read each index 5,000 times.
-        let is_wanted = |pack: &Pack| backup.number == asked || report.packs.contains(&pack.id);
+        let is_wanted = |pack: &Pack| backup.number == asked || report.packs.contains_key(&pack.id);
         let mut lost = backup.unreadable;
         if backup.number == asked || !report.packs.is_empty() {
             let merge =

@@ -16,7 +16,7 @@ use crate::sealed::{HEADER_BYTES, SEALED_BYTES_MAX};
 
 /// Which fields this version knows. A version that adds one raises this, and in each catalog that
 /// has the field, the level that writers need, and if readers can't do without it, theirs.
-const LEVEL: u32 = 1;
+const LEVEL: u32 = 2;
 
 /// Backups in one frame of a catalog, which leaves 2 KiB for each record.
 const BACKUPS_PER_FRAME: usize = 500;
@@ -84,6 +84,9 @@ struct BackupV1 {
     origin: Option<OriginV1>,
     #[prost(bool, tag = "10")]
     is_doubted: bool,
+    /// It needs no level: without it, a restore's space is checked only while the restore runs.
+    #[prost(uint64, optional, tag = "11")]
+    data: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -148,6 +151,9 @@ struct PackV1 {
     dropped: Option<u32>,
     #[prost(bool, tag = "12")]
     is_damaged: bool,
+    /// It needs no level: without it, the pack still counts as damaged.
+    #[prost(bool, tag = "13")]
+    is_archived: bool,
 }
 
 impl Catalog {
@@ -162,6 +168,7 @@ impl Catalog {
             self.upkeep;
         let has_doubt = self.backups.iter().any(|backup| backup.is_doubted);
         let has_origin = self.backups.iter().any(|backup| backup.origin.is_some());
+        let reader_level = if self.lacks_last() { 2 } else { has_doubt.into() };
         let head = HeadV1 {
             name: self.name.clone(),
             cluster,
@@ -176,8 +183,8 @@ impl Catalog {
             credit,
             changed,
             is_distrusted,
-            reader_level: has_doubt.into(),
-            writer_level: (has_doubt || has_origin || checks.is_some()).into(),
+            reader_level,
+            writer_level: reader_level.max((has_origin || checks.is_some()).into()),
             checks,
             is_final: self.is_final,
             locked_ms,
@@ -224,7 +231,10 @@ impl Catalog {
     fn check_order(&self) -> Result<(), Problem> {
         let backups = &self.backups;
         require(backups.is_sorted_by(|a, b| a.number < b.number), "its backups are out of order")?;
-        let is_newest = backups.last().is_none_or(|backup| backup.number == self.last_number);
+        let may_lack_last = self.upkeep.is_distrusted;
+        let is_newest = backups.last().is_none_or(|Backup { number, .. }| {
+            *number == self.last_number || (*number < self.last_number && may_lack_last)
+        });
         require(is_newest && self.last_number < u32::MAX, "its newest backup is not the last")?;
         let in_order = self.packs.is_sorted_by(|a, b| (a.added, a.end) <= (b.added, b.first));
         require(in_order, "its packs are out of order")?;
@@ -299,6 +309,7 @@ impl BackupV1 {
             deleted_ms: backup.deleted_ms,
             origin: backup.origin.clone().map(OriginV1::of),
             is_doubted: backup.is_doubted,
+            data: backup.data,
         }
     }
 
@@ -315,6 +326,7 @@ impl BackupV1 {
             deleted_ms,
             origin: self.origin.map(OriginV1::into_origin).transpose()?,
             is_doubted,
+            data: self.data,
         })
     }
 }
@@ -354,8 +366,7 @@ impl UnfinishedV1 {
 
 impl PackV1 {
     fn of(pack: &Pack) -> Self {
-        let Pack { id, first, end, bytes, head_bytes, held, shown, added, dropped, is_damaged } =
-            *pack;
+        let Pack { id, first, end, bytes, head_bytes, held, shown, added, dropped, .. } = *pack;
         Self {
             generation: id.generation().number,
             generation_id: id.generation().id,
@@ -368,7 +379,8 @@ impl PackV1 {
             shown,
             added,
             dropped,
-            is_damaged,
+            is_damaged: pack.is_damaged,
+            is_archived: pack.is_archived,
         }
     }
 
@@ -384,7 +396,19 @@ impl PackV1 {
             "a pack is dropped before it is added",
         )?;
         let id = Generation { number: self.generation, id: self.generation_id }.object(self.number);
-        Ok(Pack { id, first, end, bytes, head_bytes, held, shown, added, dropped, is_damaged })
+        Ok(Pack {
+            id,
+            first,
+            end,
+            bytes,
+            head_bytes,
+            held,
+            shown,
+            added,
+            dropped,
+            is_damaged,
+            is_archived: self.is_archived,
+        })
     }
 }
 
@@ -399,7 +423,7 @@ mod tests {
             Catalog::decode([Ok(head)].into_iter()).map(|(catalog, _)| catalog.needs_newer_writer)
         };
         assert_eq!(
-            [decode(1, 1), decode(0, 2), decode(2, 2)],
+            [decode(LEVEL, LEVEL), decode(0, LEVEL + 1), decode(LEVEL + 1, LEVEL + 1)],
             [Ok(false), Ok(true), Err(Problem::Newer)]
         );
     }

@@ -9,12 +9,12 @@
 //!
 //! Decides nothing about what a backup copies.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::TryStreamExt;
 
-use crate::catalog::{Backup, Catalog, Owner};
-use crate::error::Error;
+use crate::catalog::{Backup, Catalog, DELETED_AT_ONCE, Deferred, Owner, Pack};
+use crate::error::{Damage, Error, Problem};
 use crate::limits::{DAY_MS, LIST_PAGE};
 use crate::names::{Generation, ObjectId, SeriesId};
 use crate::repository::Repository;
@@ -50,16 +50,16 @@ pub struct Terms {
 
 impl Terms {
     fn check(&self, series: SeriesId, newest: &Newest) -> Result<(), Error> {
-        match (newest.id, newest.lost()) {
+        match (newest.id, newest.why_lost(series)) {
             // It may be the key that is wrong, and going on would delete all packs.
-            (None, Some(_)) => Err(Error::NoCatalog(series)),
+            (None, Some(error)) | (_, Some(error @ Error::CatalogWithheld(_))) => Err(error),
             _ if newest.catalog.needs_newer_writer => Err(Error::NewerCatalog(series)),
             (Some(_), _)
                 if newest.catalog.owner != self.owner && !self.takes_over && !self.is_guest =>
             {
                 Err(Error::OtherOwner(newest.catalog.owner))
             }
-            (_, Some(damage)) if !self.discards_lost => Err(Error::CatalogLost(damage.clone())),
+            (_, Some(error)) if !self.discards_lost => Err(error),
             _ => Ok(()),
         }
     }
@@ -112,6 +112,7 @@ impl Claim {
         }
         let has_lost_one = seen.lost().is_some();
         let owner = if seen.id.is_some() { seen.catalog.owner } else { terms.owner };
+        let damaged = seen.damaged.into_iter().filter(|(_, damage)| !damage.problem.is_withheld());
         let mut writer = Writer {
             repository,
             series,
@@ -119,8 +120,10 @@ impl Claim {
             catalog: Catalog { owner, ..seen.catalog },
             catalogs_put: 0,
             packs_named: 0,
-            garbage: BTreeSet::new(),
-            damaged_catalogs: seen.damaged.into_iter().map(|(id, _)| id).collect(),
+            garbage: BTreeMap::new(),
+            damaged_catalogs: damaged.map(|(id, _)| id).collect(),
+            keeps_base: true,
+            missing_packs: 0,
         };
         if terms.takes_over {
             writer.take_over(terms.owner);
@@ -165,17 +168,29 @@ pub struct Writer {
     pub(crate) catalog: Catalog,
     catalogs_put: u32,
     packs_named: u32,
-    /// Packs of this and lower generations that the catalog does not list.
-    garbage: BTreeSet<ObjectId>,
+    /// Packs of this and lower generations that the catalog does not list, with their lengths.
+    garbage: BTreeMap<ObjectId, u64>,
     damaged_catalogs: BTreeSet<ObjectId>,
+    /// Whether a further backup may be built on the newest.
+    keeps_base: bool,
+    missing_packs: usize,
 }
 
 #[derive(Debug)]
 pub struct Finished {
     /// It is committed.
     pub catalog: Catalog,
-    /// Why some garbage is left. A later writer finds that again.
+    /// Bytes of the packs that were to be deleted.
+    pub freed_bytes: u64,
+    /// Why some of those are left. A later writer finds them again.
     pub not_freed: Option<Error>,
+    /// Deleted packs stay in the store as old versions.
+    pub keeps_versions: bool,
+    pub deferred: Deferred,
+    /// The packs that this writer's last list did not have, or had with another length.
+    pub missing_packs: usize,
+    /// Why the label and the keys were not put again.
+    pub not_refreshed: Option<Error>,
 }
 
 impl Writer {
@@ -193,12 +208,22 @@ impl Writer {
     }
 
     /// Hides a backup. Its space is freed by the first writer a day later, or by this one if
-    /// `at_once`.
+    /// `at_once`. The newest backup stays beyond that day as the base of the next backup, unless
+    /// all backups are deleted or the series is [abandoned](Self::abandon).
     pub fn delete(&mut self, backup: u32, at_once: bool) -> Result<(), Error> {
         let now_ms = self.repository.system.now_ms();
         let deleted_ms = &mut self.backup_mut(backup)?.deleted_ms;
-        *deleted_ms = Some(if at_once { 0 } else { deleted_ms.unwrap_or(now_ms) });
+        *deleted_ms = Some(if at_once { DELETED_AT_ONCE } else { deleted_ms.unwrap_or(now_ms) });
+        if at_once && backup == self.catalog.last_number {
+            self.discard_unfinished();
+        }
         Ok(())
+    }
+
+    /// Frees what only a further backup would need, because the series will get none.
+    pub fn abandon(&mut self) {
+        self.discard_unfinished();
+        self.keeps_base = false;
     }
 
     /// Brings a hidden backup back.
@@ -212,26 +237,38 @@ impl Writer {
         self.catalog.is_final = is_final;
     }
 
-    /// Makes the series that owner's. No schedule deletes the last backup of the one before: it
-    /// may have writes that the new owner lacks, and a failback builds on it.
+    /// Makes the series that owner's. Only a schedule of the cluster that made a backup deletes the
+    /// backup, whatever the other cluster's schedules are called. No schedule deletes the previous
+    /// owner's last backup: it may have writes that the new owner lacks, and a failback needs it.
     pub fn take_over(&mut self, owner: Owner) {
         let catalog = &mut self.catalog;
         let origin = catalog.backups.last_mut().and_then(|backup| backup.origin.as_mut());
         if let Some(origin) = origin.filter(|_| catalog.owner != owner) {
             origin.schedule.clear();
         }
+        if let (Owner::Volume(from, _), Owner::Volume(to, _)) = (catalog.owner, owner) {
+            let origins = catalog.backups.iter_mut().filter_map(|backup| backup.origin.as_mut());
+            origins.for_each(|origin| origin.hand_over(from, to));
+        }
         (catalog.owner, catalog.is_final) = (owner, false);
     }
 
     /// Gives up the backup that another writer has begun, if there is one.
     pub fn discard_unfinished(&mut self) {
-        self.garbage.extend(self.catalog.discard_unfinished());
+        let packs = self.catalog.discard_unfinished();
+        self.add_garbage(&packs);
+    }
+
+    fn add_garbage(&mut self, packs: &[Pack]) {
+        self.garbage.extend(packs.iter().map(|pack| (pack.id, pack.bytes.into())));
     }
 
     /// Makes the next backup do without these packs.
-    pub fn mark_damaged(&mut self, packs: &BTreeSet<ObjectId>) {
-        for pack in self.catalog.packs.iter_mut().filter(|pack| packs.contains(&pack.id)) {
-            pack.is_damaged = true;
+    pub fn mark_damaged(&mut self, packs: &BTreeMap<ObjectId, Damage>) {
+        for pack in &mut self.catalog.packs {
+            if let Some(damage) = packs.get(&pack.id) {
+                pack.note(Some(&damage.problem));
+            }
         }
     }
 
@@ -239,7 +276,7 @@ impl Writer {
     /// The packs that it has read `whole` no longer count as damaged.
     pub fn mark_verified(&mut self, report: &Report, whole: &BTreeSet<ObjectId>) {
         for pack in self.catalog.packs.iter_mut().filter(|pack| whole.contains(&pack.id)) {
-            pack.is_damaged = false;
+            pack.note(None);
         }
         self.mark_damaged(&report.packs);
         self.damaged_catalogs.extend(&report.catalogs);
@@ -251,7 +288,7 @@ impl Writer {
         self.catalog.upkeep.is_distrusted = true;
     }
 
-    /// Lists the packs. Those that are missing or have another length become damaged, and what
+    /// Lists the packs. Those that are missing, archived or of another length are marked, and what
     /// killed writers left behind becomes garbage.
     pub async fn survey(&mut self) -> Result<(), Error> {
         let packs = &mut self.catalog.packs;
@@ -265,13 +302,19 @@ impl Writer {
                 Ok(found) => {
                     let at = by_id[found] as usize;
                     is_whole[at] = object.bytes == u64::from(packs[at].bytes);
+                    if object.is_archived {
+                        packs[at].note(Some(&Problem::Archived));
+                    }
                 }
-                Err(_) if id.generation() < self.generation => drop(self.garbage.insert(id)),
+                Err(_) if id.generation() < self.generation => {
+                    self.garbage.insert(id, object.bytes);
+                }
                 Err(_) => {}
             }
         }
-        for (pack, is_whole) in packs.iter_mut().zip(is_whole) {
-            pack.is_damaged |= !is_whole;
+        self.missing_packs = is_whole.iter().filter(|is_whole| !**is_whole).count();
+        for (pack, _) in packs.iter_mut().zip(is_whole).filter(|(_, is_whole)| !is_whole) {
+            pack.note(Some(&Problem::Missing));
         }
         self.catalog.upkeep.surveyed_ms = self.repository.system.now_ms();
         Ok(())
@@ -291,7 +334,10 @@ impl Writer {
             // It begins inside the object, because stores refuse a range beyond the end.
             let around_end = u64::from(pack.bytes) - 1..u64::from(pack.bytes) + 1;
             let last = self.repository.store.get(&self.series.pack(pack.id), around_end).await?;
-            pack.is_damaged |= !last.is_ok_and(|bytes| bytes.len() == 1);
+            if let Err(problem) = last.and_then(|last| (last.len() == 1).ok_or(Problem::Truncated))
+            {
+                pack.note(Some(&problem));
+            }
         }
         Ok(())
     }
@@ -302,7 +348,8 @@ impl Writer {
 
     /// Forgets the backups that have been hidden for long enough.
     pub(crate) fn purge(&mut self) {
-        self.garbage.extend(self.catalog.purge(self.repository.system.now_ms()));
+        let packs = self.catalog.purge(self.repository.system.now_ms(), self.keeps_base);
+        self.add_garbage(&packs);
     }
 
     pub(crate) fn name_pack(&mut self) -> ObjectId {
@@ -321,7 +368,7 @@ impl Writer {
         // One a minute would add up. The one before stays, in case this one is damaged.
         let outdated = id.number().checked_sub(2).filter(|number| *number > 0);
         let outdated = outdated.map(|number| self.series.catalog(self.generation.object(number)));
-        let packs = std::mem::take(&mut self.garbage).into_iter().map(|id| self.series.pack(id));
+        let packs = std::mem::take(&mut self.garbage).into_keys().map(|id| self.series.pack(id));
         // A store may refuse deletes, which must not stop backups. The next survey finds the rest.
         let _left = self.delete_all(packs.chain(outdated)).await;
         Ok(())
@@ -342,7 +389,9 @@ impl Writer {
     /// # Errors
     /// [`Error::Superseded`], or the store's. The changes may count or not.
     pub async fn finish(mut self) -> Result<Finished, Error> {
+        let now_ms = self.repository.system.now_ms();
         self.purge();
+        let deferred = self.catalog.deferred(now_ms, self.keeps_base);
         let first = self.put_catalog(true).await?;
         let second = self.put_catalog(false).await?;
         let mut lower = list_as_highest(&self.repository, self.series, second).await?;
@@ -350,9 +399,18 @@ impl Writer {
         let whole = catalogs(&lower).filter(|id| !self.damaged_catalogs.contains(id));
         let kept: Vec<ObjectId> = whole.rev().take(OLD_CATALOGS).collect();
         let old = lower.iter().filter(|id| !kept.contains(id)).map(|id| self.series.catalog(*id));
-        let packs = self.garbage.iter().map(|id| self.series.pack(*id));
+        let packs = self.garbage.keys().map(|id| self.series.pack(*id));
         let not_freed = self.delete_all(packs.chain(old)).await.err();
-        Ok(Finished { catalog: self.catalog, not_freed })
+        Ok(Finished {
+            catalog: self.catalog,
+            freed_bytes: self.garbage.values().sum(),
+            not_freed,
+            keeps_versions: self.repository.store.keeps_versions(),
+            deferred,
+            missing_packs: self.missing_packs,
+            // The commit has shown that the store is still this repository's.
+            not_refreshed: self.repository.refresh().await.err(),
+        })
     }
 
     async fn delete_all(&self, names: impl IntoIterator<Item = String>) -> Result<(), Error> {

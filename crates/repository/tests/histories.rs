@@ -1,6 +1,7 @@
 //! Random histories of up to three writers, for two volumes that take the series from each other.
 //! Writers are paused and killed, and the store delays, loses and repeats their requests. With
-//! an odd seed the newest catalogs are destroyed now and then, and writers go on without them.
+//! an odd seed the newest catalogs are destroyed now and then, and writers go on without them. A
+//! hostile store also archives, refuses and expires objects.
 //!
 //! The oracle is the guarantee **restorable**. `BALLAST_SEED` replays one history.
 
@@ -9,10 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use ballast_block::{ClusterId, VolumeId};
-use ballast_repository::{Claim, Error, Generation, Owner, Repository, Terms};
+use ballast_repository::{Claim, Error, Generation, Owner, Problem, Repository, State, Terms};
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use crate::volume::{SERIES, SMALL, Snapshot, Volume, change};
@@ -48,6 +50,9 @@ struct History {
     /// The volume that takes the series over.
     active: usize,
     loses_catalogs: bool,
+    is_hostile: bool,
+    /// The packs that the store has removed by itself.
+    expired: BTreeSet<String>,
 }
 
 fn owner(site: usize) -> Owner {
@@ -100,7 +105,7 @@ async fn delete(
 }
 
 impl History {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, is_hostile: bool) -> Self {
         let (world, repository) = World::with_repository(seed);
         let known = Known { volumes: [Volume::full(40), Volume::full(30)], ..Known::default() };
         let (random, known) = (SmallRng::seed_from_u64(seed), Rc::new(RefCell::new(known)));
@@ -114,6 +119,8 @@ impl History {
             paused_until,
             active: 0,
             loses_catalogs: seed % 2 == 1,
+            is_hostile,
+            expired: BTreeSet::new(),
         }
     }
 
@@ -197,6 +204,7 @@ impl History {
         self.writers.retain(|_, work| match work.now_or_never() {
             None => true,
             Some(Ok(()) | Err(Error::Store(_) | Error::OtherOwner(_))) => false,
+            Some(Err(Error::CatalogWithheld(_))) if self.is_hostile => false,
             Some(Err(Error::Superseded)) => {
                 self.known.borrow_mut().superseded += 1;
                 false
@@ -220,7 +228,47 @@ impl History {
         }
     }
 
+    fn misbehave(&mut self) {
+        let names =
+            self.world.names(if self.random.random_bool(0.7) { "/packs/" } else { "/catalogs/" });
+        let Some(name) = names.choose(&mut self.random) else { return };
+        match self.random.random_range(0..10) {
+            0..3 => self.world.withhold(name, Problem::Archived),
+            3..6 => self.world.withhold(name, Problem::Refused("denied".to_owned())),
+            6 if name.contains("/packs/") => {
+                self.world.remove(name);
+                self.expired.insert(name.clone());
+            }
+            _ => drop(self.world.withheld.take()),
+        }
+    }
+
+    /// Once a writer has listed the packs, each backup that counts as stored is whole without the
+    /// packs that are archived or gone.
+    fn check_states(&self) {
+        self.world
+            .withheld
+            .borrow_mut()
+            .retain(|name, problem| name.contains("/packs/") && *problem == Problem::Archived);
+        let terms = Terms { takes_over: true, discards_lost: true, ..Terms::default() };
+        let mut writer = crate::volume::writer(&self.repository, terms).unwrap();
+        now(writer.survey()).unwrap();
+        let (catalog, known) = (writer.catalog(), self.known.borrow());
+        for (backup, _) in catalog.states().filter(|(_, state)| *state == State::Stored) {
+            let snapshot = &known.snapshots[&backup.time_ms];
+            assert_eq!(snapshot.compare(&self.repository, catalog, backup), []);
+        }
+        self.world.withheld.take();
+    }
+
+    /// Checks with all objects back in reach, so that no writer may have given a withheld one up.
     fn check(&self) {
+        let withheld = self.world.withheld.take();
+        self.check_all();
+        self.world.withheld.replace(withheld);
+    }
+
+    fn check_all(&self) {
         let (known, newest) =
             (self.known.borrow(), now(self.repository.newest_catalog(SERIES)).unwrap());
         assert!(known.excused > 0 || newest.lost().is_none(), "{:?}", newest.lost());
@@ -233,7 +281,13 @@ impl History {
         for backup in &catalog.backups {
             let lost = known.snapshots[&backup.time_ms].compare(&self.repository, &catalog, backup);
             let is_whole = lost.len() as u64 == backup.unreadable;
-            assert!(is_whole || !counts(&backup.finished_by), "backup {}", backup.number);
+            let mut packs = catalog.packs_of(backup.number);
+            let has_expired = packs.any(|pack| self.expired.contains(&SERIES.pack(pack.id)));
+            assert!(
+                is_whole || has_expired || !counts(&backup.finished_by),
+                "backup {}",
+                backup.number
+            );
         }
     }
 
@@ -247,6 +301,9 @@ impl History {
             }
             if self.loses_catalogs && self.random.random_bool(0.004) {
                 self.destroy_catalogs();
+            }
+            if self.is_hostile && self.random.random_bool(0.02) {
+                self.misbehave();
             }
             if self.poll_writers() {
                 self.check();
@@ -277,6 +334,15 @@ impl History {
 
 #[test]
 fn every_backup_that_was_reported_and_not_deleted_restores() {
+    run_seeds(false);
+}
+
+#[test]
+fn a_hostile_store_costs_only_the_backups_whose_packs_it_has_removed() {
+    run_seeds(true);
+}
+
+fn run_seeds(is_hostile: bool) {
     let seeds = match std::env::var("BALLAST_SEED") {
         Ok(seed) => seed.parse().unwrap()..=seed.parse().unwrap(),
         Err(_) if std::env::var_os("BALLAST_LONG").is_some() => 0..=499,
@@ -285,8 +351,9 @@ fn every_backup_that_was_reported_and_not_deleted_restores() {
     let (mut reported, mut superseded, mut resumed) = (0, 0, 0);
     for seed in seeds.clone() {
         println!("BALLAST_SEED={seed}");
-        let mut history = History::new(seed);
+        let mut history = History::new(seed, is_hostile);
         history.run();
+        history.check_states();
         history.check_that_all_is_freed();
         let known = history.known.borrow();
         reported += known.reported.len();

@@ -3,6 +3,7 @@
 mod costs;
 mod damage;
 mod histories;
+mod hostile;
 mod keys;
 mod locks;
 mod scenes;

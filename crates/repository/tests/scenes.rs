@@ -2,7 +2,9 @@
 
 use ballast_block::{ClusterId, VolumeId};
 use ballast_repository::limits::{COMMIT_EVERY_MS, DAY_MS, HIDDEN_MS};
-use ballast_repository::{Changes, Error, Owner, Piece, Source, Terms, back_up};
+use ballast_repository::{
+    Changes, Error, Finished, Origin, Owner, Piece, Source, Terms, Writer, back_up,
+};
 
 use crate::volume::{SMALL, Snapshot, Volume, catalog, change, writer};
 use crate::world::{World, now};
@@ -20,7 +22,8 @@ fn a_backup_copies_only_what_has_changed_and_an_unchanged_one_reads_no_pack() {
 
     world.requests.set(0);
     let (snapshot, backup) = volume.back_up(&world, &repository);
-    assert_eq!((snapshot.read, backup.uploaded, world.requests.get()), (0, 0, 8));
+    // Seven of the requests put the label and the key again.
+    assert_eq!((snapshot.read, backup.uploaded, world.requests.get()), (0, 0, 15));
 }
 
 #[test]
@@ -165,6 +168,92 @@ fn a_deleted_backup_can_come_back_for_a_day_and_then_frees_only_its_own_packs() 
     change(&repository, |writer| writer.delete(2, true).unwrap());
     assert_eq!(world.names("/packs/"), [""; 0]);
     assert_eq!(volume.back_up(&world, &repository).1.number, 3);
+}
+
+#[test]
+fn the_newest_backup_is_freed_at_once_or_when_the_series_is_abandoned() {
+    for is_at_once in [true, false] {
+        let (world, repository) = World::with_repository(1);
+        let mut volume = Volume::full(16);
+        let (first, _) = volume.back_up(&world, &repository);
+        let packs = world.names("/packs/");
+        volume.write(0..8);
+        let (_, second) = volume.back_up(&world, &repository);
+        let finish = |change: &dyn Fn(&mut Writer)| {
+            let mut writer = writer(&repository, Terms::default()).unwrap();
+            change(&mut writer);
+            let Finished { freed_bytes, deferred, .. } = now(writer.finish()).unwrap();
+            (freed_bytes, deferred.bytes, deferred.after_ms, deferred.base_bytes)
+        };
+        assert_eq!(
+            finish(&|writer| writer.delete(2, false).unwrap()),
+            (0, 0, None, second.uploaded)
+        );
+        let freed = if is_at_once {
+            finish(&|writer| writer.delete(2, true).unwrap())
+        } else {
+            let due = Some((HIDDEN_MS, HIDDEN_MS));
+            assert_eq!(finish(&Writer::abandon), (0, second.uploaded, due, 0));
+            world.pass(HIDDEN_MS);
+            finish(&Writer::abandon)
+        };
+        assert_eq!(freed, (second.uploaded, 0, None, 0));
+        assert_eq!((world.names("/packs/"), first.lost(&repository)), (packs, vec![]));
+        let (third, backup) = volume.back_up(&world, &repository);
+        assert_eq!((backup.number, third.read, third.lost(&repository)), (3, 16, vec![]));
+        assert_eq!(first.lost(&repository), []);
+    }
+}
+
+#[test]
+fn a_backup_does_not_keep_overwritten_data_for_the_holes_beside_it() {
+    let (world, repository) = World::with_repository(1);
+    let mut volume = Volume::default();
+    volume.resize(40);
+    volume.write(10..15);
+    volume.back_up(&world, &repository);
+    let first = world.names("/packs/");
+    volume.write(10..15);
+    let (second, _) = volume.back_up(&world, &repository);
+    change(&repository, |writer| writer.delete(1, true).unwrap());
+    assert!(world.names("/packs/").iter().all(|name| !first.contains(name)));
+    assert_eq!(second.lost(&repository), []);
+}
+
+#[test]
+fn a_catalog_knows_how_much_a_restore_or_an_update_writes() {
+    let (world, repository) = World::with_repository(1);
+    let mut volume = Volume::full(40);
+    volume.resize(400);
+    volume.back_up(&world, &repository);
+    volume.trim(0..30);
+    volume.write(50..53);
+    volume.back_up(&world, &repository);
+    let catalog = catalog(&repository);
+    let blocks =
+        |(nth, since)| catalog.bytes_to_write(&catalog.backups[nth], since).unwrap() / 4096;
+    assert_eq!([(0, None), (1, None), (1, Some(1))].map(blocks), [40, 13, 3]);
+}
+
+#[test]
+fn a_schedule_of_the_same_name_owns_no_backup_of_another_cluster() {
+    let (world, repository) = World::with_repository(1);
+    let [one, other] = [1, 2].map(|byte| ClusterId::from_bytes([byte; 16]));
+    let back_up_twice = |cluster| {
+        let owner = Owner::Volume(cluster, VolumeId::from_bytes([2; 16]));
+        for _ in 0..2 {
+            let mut snapshot = Volume::full(4).snapshot(&world, SMALL);
+            snapshot.request.origin =
+                Some(Origin { schedule: "often".into(), ..Origin::default() });
+            let terms = Terms { owner, takes_over: true, ..Terms::default() };
+            now(snapshot.back_up(&repository, terms)).unwrap();
+        }
+        let origins = catalog(&repository).backups.into_iter().filter_map(|backup| backup.origin);
+        Vec::from_iter(origins.map(|origin| origin.schedule))
+    };
+    back_up_twice(one);
+    assert_eq!(back_up_twice(other), [&format!("often@{one}"), "", "often", "often"]);
+    assert_eq!(back_up_twice(one), ["often", "", &format!("often@{other}"), "", "often", "often"]);
 }
 
 #[test]

@@ -27,6 +27,12 @@ pub struct World {
     pub requests: Cell<u64>,
     /// The object and the offset of a bad sector.
     pub bad_byte: RefCell<Option<(String, u64)>>,
+    /// The objects that the store does not return.
+    pub withheld: RefCell<BTreeMap<String, Problem>>,
+    /// The objects whose reads fail.
+    pub failing: RefCell<BTreeSet<String>>,
+    /// When each object was last put.
+    put_ms: RefCell<BTreeMap<String, u64>>,
     /// Requests that take effect at once fail after so many.
     pub fails_after: Cell<u64>,
     /// With one, the store locks new objects for its retention.
@@ -70,6 +76,9 @@ impl World {
             waiting: RefCell::default(),
             requests: Cell::new(0),
             bad_byte: RefCell::default(),
+            withheld: RefCell::default(),
+            failing: RefCell::default(),
+            put_ms: RefCell::default(),
             fails_after: Cell::new(u64::MAX),
             lock: Cell::default(),
             locked: RefCell::default(),
@@ -105,6 +114,16 @@ impl World {
         let mut bytes = self.objects.borrow()[name].to_vec();
         change(&mut bytes);
         self.objects.borrow_mut().insert(name.to_owned(), bytes.into());
+    }
+
+    pub fn withhold(&self, name: &str, problem: Problem) {
+        self.withheld.borrow_mut().insert(name.to_owned(), problem);
+    }
+
+    /// Removes the objects of that age or more.
+    pub fn expire(&self, age_ms: u64) {
+        let is_young = |name: &String| self.now_ms() - self.put_ms.borrow()[name] < age_ms;
+        self.objects.borrow_mut().retain(|name, _| is_young(name));
     }
 
     pub fn remove(&self, name: &str) {
@@ -154,10 +173,12 @@ impl Client {
 
     fn below(&self, folder: &str) -> Pending<Vec<Listed>> {
         let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
+        let withheld = self.world.withheld.borrow().clone();
         self.ask("list", folder, move |objects| {
             let below = objects.range(prefix.clone()..).map_while(|(name, bytes)| {
+                let is_archived = withheld.get(name) == Some(&Problem::Archived);
                 let name = name.strip_prefix(&prefix)?.to_owned();
-                Some(Listed { name, bytes: bytes.len() as u64 })
+                Some(Listed { name, bytes: bytes.len() as u64, is_archived })
             });
             // No order is promised.
             below.collect::<Vec<_>>().into_iter().rev().collect()
@@ -168,6 +189,7 @@ impl Client {
 impl Store for Client {
     fn put(&self, name: &str, parts: Vec<Bytes>) -> Pending<()> {
         let (own, bytes) = (name.to_owned(), Bytes::from(parts.concat()));
+        self.world.put_ms.borrow_mut().insert(own.clone(), self.world.now_ms());
         if let Some(time) = self.world.lock.get() {
             let until_ms = self.world.now_ms() + u64::from(time.retention_days()) * DAY_MS;
             self.world.locked.borrow_mut().insert(own.clone(), until_ms);
@@ -183,8 +205,13 @@ impl Store for Client {
 
     fn get(&self, name: &str, range: Range<u64>) -> Pending<Part> {
         let (own, world) = (name.to_owned(), Rc::downgrade(&self.world));
+        if self.world.failing.borrow().contains(name) {
+            let problem = "the test says so".to_owned();
+            return future::err(StoreError { action: "get", name: own, problem }).boxed_local();
+        }
         self.ask("get", name, move |objects| {
             let (bytes, world) = objects.get(&own).zip(world.upgrade()).ok_or(Problem::Missing)?;
+            world.withheld.borrow().get(&own).cloned().map_or(Ok(()), Err)?;
             if world
                 .bad_byte
                 .borrow()

@@ -27,7 +27,7 @@ impl Store for Anything {
 
     fn list(&self, _: &str) -> LocalBoxStream<'static, Result<Listed, StoreError>> {
         let name = String::from_utf8_lossy(&self.0).into_owned();
-        stream::iter([Ok(Listed { name, bytes: 0 })]).boxed_local()
+        stream::iter([Ok(Listed { name, ..Listed::default() })]).boxed_local()
     }
 
     fn folders(&self, _: &str) -> Pending<Vec<String>> {
