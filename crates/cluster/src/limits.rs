@@ -103,6 +103,10 @@ pub const JOB_TEXT_BYTES_MAX: usize = 480;
 /// [`SNAPSHOT_POOL_PERCENT_MAX`] because those soon go, and a full pool is when a backup matters.
 pub const JOB_POOL_PERCENT_MAX: u64 = 90;
 
+/// Use of a pool, in percent of its capacity, up to which jobs write to volumes. The pool's other
+/// volumes can still be backed up, and a restore that was admitted has a margin.
+pub const FILL_POOL_PERCENT_MAX: u64 = 88;
+
 /// Blocks in one read or write of a worker: 2 MiB, which a node holds for each call.
 pub const JOB_CALL_BLOCKS_MAX: u64 = 512;
 

@@ -30,7 +30,7 @@ pub fn start(node: u32, shard: u32, pool: PoolId, bytes: u64) -> Command {
 }
 
 /// Nodes with that many pools each.
-fn cluster(pools: &[u32], bytes: u64, level: u32) -> ClusterState {
+pub fn cluster(pools: &[u32], bytes: u64, level: u32) -> ClusterState {
     let mut state = ClusterState::new(ClusterId::from_bytes([1; 16]));
     for (node, &count) in (1..).zip(pools) {
         assert_eq!(state.apply(register(node)), Reply::Done);

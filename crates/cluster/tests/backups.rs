@@ -70,7 +70,7 @@ pub fn hand_out(state: &mut ClusterState, job: u64) -> u64 {
 
 pub fn finish(job: u64, epoch: u64, outcome: Outcome) -> Command {
     let end = End { outcome, at_ms: Some(8), backup: Some(BACKUP) };
-    let found = Some(Found { good_ms: Some(5), damaged: 1 });
+    let found = Some(Found { good_ms: Some(5), damaged: 1, ..Found::default() });
     BackupCommand::Finish(Finish { job, epoch: Some(epoch), end, found, ..Finish::default() })
         .into()
 }
@@ -310,7 +310,7 @@ fn backups_v11() {
         bytes_per_second: 5,
         seconds_left: Some(6),
         note: "note".to_owned(),
-        gives_way: false,
+        ..Progress::default()
     };
     apply(
         &mut state,

@@ -3,13 +3,14 @@
 use ballast_cluster::domains::Remedy::{MoreNodes, Move, ThirdDomain};
 use ballast_cluster::domains::{Layout, Remedy};
 
-use crate::common::{cluster_of, create, created, preferring};
+use crate::any_pool::cluster;
+use crate::common::{create, created, preferring};
 use crate::stops::label;
 
 /// Checks the risks of a volume on the first `replicas` nodes. See [`label`] for `labels`.
 #[track_caller]
 fn assert_risks(labels: &str, replicas: u32, wanted: &[(&str, Remedy)]) {
-    let mut state = cluster_of(labels.split(' ').count() as u32);
+    let mut state = cluster(&vec![1; labels.split(' ').count()], 1 << 30, 6);
     let first = Vec::from_iter(1..=replicas);
     let volume = created(state.apply(preferring(&first, create("db", 1, replicas))));
     label(&mut state, labels);
@@ -25,7 +26,7 @@ fn a_zone_with_most_replicas_is_a_risk_whose_remedy_depends_on_the_other_nodes()
     assert_risks("a a b b", 3, &[("zone a", ThirdDomain)]);
     assert_risks("a a b c", 3, &[("zone a", Move)]);
     assert_risks("a a a b c", 5, &[("zone a", MoreNodes)]);
-    assert_risks("a a a b c c", 5, &[("zone a", Move)]);
+    assert_risks("a a a b b c", 5, &[("zone a", Move)]);
     assert_risks("a a b b c", 5, &[]);
     assert_risks("a b c", 3, &[]);
 }

@@ -13,6 +13,7 @@ mod domains;
 mod errors;
 mod founders;
 mod golden;
+mod job_space;
 mod keys;
 mod leases;
 mod level;

@@ -98,6 +98,6 @@ fn run_controllers(node: &Node) {
     node.run_controller(snapshot_groups::OwedGroups(control()));
     node.run_controller(snapshot_groups::PendingGroups(control()));
     node.run_controller(backups::housekeeping::Housekeeping(control()));
-    node.run_controller(backups::standby::Standbys(control()));
+    node.run_controller(backups::standby::Standbys::new(control()));
     node.run_controller(backups::orphans::OrphanSearch(control()));
 }

@@ -43,6 +43,15 @@ pub fn choose(
     state: &ClusterState,
     command: &CreateVolume,
 ) -> Result<(ShardId, Vec<PoolId>), Error> {
+    choose_among(state, command, |_| true)
+}
+
+/// The same for a volume that is going to be filled, and so needs pools that have room for that.
+pub(crate) fn choose_among(
+    state: &ClusterState,
+    command: &CreateVolume,
+    has_room: impl Fn(&Pool) -> bool,
+) -> Result<(ShardId, Vec<PoolId>), Error> {
     let &CreateVolume { ref name, replicas: wanted, ref preferred, ref absent, .. } = command;
     let registered = count(state.nodes().count());
     if registered < wanted {
@@ -57,7 +66,8 @@ pub fn choose(
     let shards = suitable(state, command)?;
     let mut best: Option<(ShardRank, Vec<Rank>)> = None;
     for (&shard, nodes) in &shards {
-        let ranks: Vec<Rank> = nodes.values().flatten().copied().collect();
+        let roomy = nodes.values().flatten().filter(|rank| has_room(&state.pools[&rank.3]));
+        let ranks: Vec<Rank> = roomy.copied().collect();
         let doubt = |&(.., node, pool): &Rank| match state.pools[&pool].disk.condition {
             _ if absent.contains(&node) || in_maintenance(state, node) => Doubt::Absent,
             condition => Doubt::Disk(condition),

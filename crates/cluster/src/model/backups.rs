@@ -12,14 +12,17 @@ use uuid::Uuid;
 use super::{FRAME_BYTES, SnapshotContent, Volume, VolumePhase, is_name};
 use crate::error::Error;
 use crate::limits::{
-    JOB_POOL_PERCENT_MAX, JOB_TEXT_BYTES_MAX, KEEP_MAX, REPOSITORIES_MAX, SCHEDULE_NAME_BYTES_MAX,
-    SCHEDULED_SNAPSHOTS_MAX, SCHEDULES_MAX, SERIES_JOBS_MAX, SNAPSHOT_POOL_PERCENT_MAX,
-    VOLUME_SCHEDULES_MAX,
+    JOB_POOL_PERCENT_MAX, JOB_TEXT_BYTES_MAX, KEEP_MAX, REPOSITORIES_MAX, REWRITE_POOL_PERCENT_MAX,
+    SCHEDULE_NAME_BYTES_MAX, SCHEDULED_SNAPSHOTS_MAX, SCHEDULES_MAX, SERIES_JOBS_MAX,
+    SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SCHEDULES_MAX,
 };
 use crate::shared::{Shared, SharedMap};
 use crate::stored::{Record, StateProblem, Stored, encoded_len, form, stored_as};
 
 const PREFIX: &str = "backup:";
+
+const FILL_POOLS_HINT: &str =
+    ". With --fill-pools, a restore may also take the room that the other volumes need";
 
 /// Spells of failed backups that a schedule of groups remembers, of 16 bytes each. The backups of
 /// an older one count as whole again.
@@ -189,6 +192,19 @@ pub struct RestoreWork {
     /// A recovery has lost how it went on, so no worker gets it. The volume's own log will tell.
     #[stored(5, bool)]
     pub is_in_doubt: bool,
+    #[stored(6, message, omit_default)]
+    pub space: Space,
+}
+
+/// What a job that fills a volume may take of each of the volume's pools. Since level 7.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
+pub struct Space {
+    /// At most so many bytes are written; 0 if that is unknown.
+    #[stored(1, uint64)]
+    pub bytes: u64,
+    /// The job may take the room that is otherwise left to the pools' other volumes.
+    #[stored(2, bool)]
+    pub fills_pools: bool,
 }
 
 /// Deletes backups, or brings them back.
@@ -257,6 +273,9 @@ pub struct Progress {
     /// Hosts have held the backup back since the report before.
     #[stored(8, bool)]
     pub gives_way: bool,
+    /// Which request the store has left unanswered for too long; else empty. Since level 7.
+    #[stored(9, string)]
+    pub stall: String,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
@@ -343,7 +362,7 @@ pub struct Last {
 }
 
 /// What a worker has found in a series' catalog.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Found {
     /// The cut of the newest backup that is whole and not deleted.
     #[stored(1, uint64)]
@@ -351,6 +370,12 @@ pub struct Found {
     /// How many that are not deleted may have damage.
     #[stored(2, uint32)]
     pub damaged: u32,
+    /// The cause of the damage with its remedy, if the backups' states do not tell. Since level 7.
+    #[stored(3, string)]
+    pub cause: String,
+    /// The time after the visit from which a job can free more space. Since level 7.
+    #[stored(4, uint64)]
+    pub frees_after_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
@@ -473,6 +498,16 @@ impl Job {
         if let Work::Follow(work) = &self.work { Some(work) } else { None }
     }
 
+    /// Absent unless the job [fills](Self::fills) a volume.
+    pub fn space(&self) -> Option<Space> {
+        self.restore().map(|work| work.space).or(self.follow().map(|work| work.space))
+    }
+
+    /// What keeps an open job from going on, as far as its worker has said; else empty.
+    pub fn trouble(&self) -> &str {
+        if self.progress.stall.is_empty() { &self.problem } else { &self.progress.stall }
+    }
+
     /// Whether it writes to its volume. Such a job only reads the series, and waits for no other.
     pub fn fills(&self) -> bool {
         matches!(self.work, Work::Restore(_) | Work::Follow(_))
@@ -581,9 +616,9 @@ impl Backups {
         self.named.values().find(|backup| backup.handle == handle)
     }
 
-    /// Whether the job is for a series that no volume adds to any more.
-    pub fn is_for_orphan(&self, job: &Job) -> bool {
-        self.orphans.get(&job.orphan_key()).is_some()
+    /// The record of the job's series, if no volume adds to the series any more.
+    pub fn orphan_of(&self, job: &Job) -> Option<&Orphan> {
+        self.orphans.get(&job.orphan_key())
     }
 
     pub fn schedules(&self) -> &BTreeMap<String, Schedule> {
@@ -598,11 +633,6 @@ impl Backups {
     /// The jobs that have not ended, oldest first.
     pub fn open(&self) -> impl Iterator<Item = &Job> {
         self.open.values()
-    }
-
-    /// The open backups that a schedule has asked for.
-    pub(crate) fn open_of_schedule(&self, schedule: &str) -> impl Iterator<Item = &Job> {
-        self.open().filter(move |job| job.backup().is_some_and(|work| work.schedule == schedule))
     }
 
     /// The last jobs that have ended, in that order, and then the open ones.
@@ -735,7 +765,8 @@ pub struct NamedBackup {
     pub was_begun: bool,
 }
 
-/// A series that no volume of this cluster adds to any more.
+/// A series that no volume of this cluster adds to any more, or another owner's series in which
+/// this cluster has deleted backups whose space is not free yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Orphan {
     /// The volume that has made it.
@@ -900,6 +931,9 @@ pub struct FollowWork {
     /// The snapshot of its result, once all is written.
     #[stored(10, message, optional, with = AsId)]
     pub result: Option<SnapshotId>,
+    /// From the sender.
+    #[stored(11, message, omit_default)]
+    pub space: Space,
 }
 
 pub fn check_schedule_name(name: &str) -> Result<(), Error> {
@@ -970,6 +1004,22 @@ pub enum BackupError {
     #[code(ResourceExhausted)]
     #[error("its {} would take the emptiest pool over {SNAPSHOT_POOL_PERCENT_MAX}%", show_size(*bytes))]
     NoRoomForRestoreTest { bytes: u64 },
+    #[code(ResourceExhausted)]
+    #[error(
+        "the backup has {} of data, and too few nodes have a pool that stays under {percent}% with \
+         that data, counting any running restores and moves (see `ballastctl pool list`). Free \
+         space, or enlarge or add pools{}",
+        show_size(*bytes),
+        if *percent < REWRITE_POOL_PERCENT_MAX { FILL_POOLS_HINT } else { "" }
+    )]
+    NoRoomForRestore { bytes: u64, percent: u64 },
+    #[code(ResourceExhausted)]
+    #[error(
+        "writing the backup to volume {volume:?} would take pool {pool} of node {} over \
+         {percent}%, and the pool's other volumes need the rest: free space, or move the replica",
+        node.0
+    )]
+    NoRoomToFill { volume: String, pool: PoolId, node: NodeId, percent: u64 },
     #[error(
         "job {job} is restoring from these backups: wait for the job, or run `ballastctl job \
          cancel {job}`"

@@ -23,9 +23,12 @@ use ballast_node::controller::{Controller, Requeue, Schedule};
 use super::backup_job;
 use crate::control::Control;
 
-/// A series without a job for so long gets one, which checks it and frees deleted backups. It is
-/// over a day, so that a nightly backup comes first.
-const IDLE_MS: u64 = 25 * 3_600_000;
+/// A series without a job for so long gets one, which checks it and frees deleted backups. The job
+/// comes sooner if deleted backups expire sooner.
+const IDLE_MS: u64 = 24 * 3_600_000;
+
+/// How much later such a job is asked for, so that a nightly or hourly backup comes first.
+const IDLE_GRACE_MS: u64 = 3_600_000;
 
 /// Rounds between two looks for those, and for takeovers that have failed.
 const IDLE_ROUNDS: u64 = 60;
@@ -124,7 +127,8 @@ fn idle_series(control: &Control) -> Vec<Command> {
     let (state, now_ms) = (control.state(), control.env.wall_ms());
     let busy = BTreeSet::from_iter(state.backups().open().map(|job| (&job.repository, job.series)));
     let idle = orphans::checked(&state).filter(|(_, _, series)| {
-        series.visited_ms.abs_diff(now_ms) >= IDLE_MS
+        let due_ms = series.found.frees_after_ms.unwrap_or(IDLE_MS).min(IDLE_MS);
+        series.visited_ms.abs_diff(now_ms) >= due_ms + IDLE_GRACE_MS
             && !busy.contains(&(&series.repository, series.id))
     });
     let ask = idle.take(BACKUP_UPKEEP_COMMANDS_MAX).map(|(volume, name, series)| {
@@ -139,8 +143,8 @@ fn idle_series(control: &Control) -> Vec<Command> {
 /// The other site goes on until one of these backups has succeeded, so none waits for a schedule.
 fn failed_takeovers(control: &Control) -> Vec<Command> {
     let state = control.state();
-    let busy = BTreeSet::from_iter(state.backups().open().filter_map(|job| job.volume));
-    let idle = standby::takeovers(&state).filter(|(volume, _)| !busy.contains(&volume.id));
+    let is_busy = |series| state.backups().open().any(|job| job.is_for(series));
+    let idle = standby::takeovers(&state).filter(|(_, series)| !is_busy(*series));
     let ask = idle.take(BACKUP_UPKEEP_COMMANDS_MAX).map(|(volume, series)| {
         let to = series.repository.clone();
         let job = backup_job(control, control.new_id(), volume.id, to, BackupWork::default());

@@ -20,9 +20,6 @@ use crate::server::{ADMINS, Audit, Context, Handler, Needs, READERS};
 /// Longest that one call waits for a job's end.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// From about here a pool holds writes that add blocks.
-const FULL_PERCENT: u64 = 95;
-
 impl Handler for rpc::ListJobs {
     const ROLES: &[Role] = READERS;
     const NEEDS: Needs = Needs::Joined;
@@ -84,7 +81,7 @@ pub(super) fn job_response(control: &Control, job: Job) -> api::JobResponse {
 /// Jobs as users see them. One that waits without a problem of its own says what for.
 pub(super) fn show_jobs(control: &Control, jobs: impl IntoIterator<Item = Job>) -> Vec<api::Job> {
     let state = control.state();
-    let stuck = state.backups().open().filter(|job| !job.problem.is_empty() && !job.fills());
+    let stuck = state.backups().open().filter(|job| !job.trouble().is_empty() && !job.fills());
     let stuck = BTreeMap::from_iter(stuck.map(|job| ((job.repository.clone(), job.series), job)));
     let one = |mut record: Job| {
         if record.end.is_none() && record.holder.is_none() && record.problem.is_empty() {
@@ -92,12 +89,12 @@ pub(super) fn show_jobs(control: &Control, jobs: impl IntoIterator<Item = Job>) 
                 .get(&(record.repository.clone(), record.series))
                 .filter(|_| !record.fills())
             {
-                Some(first) => format!("queued behind job {}: {}", first.number, first.problem),
+                Some(first) => format!("queued behind job {}: {}", first.number, first.trouble()),
                 None => no_worker(control, &record).unwrap_or_default(),
             };
         }
-        if record.end.is_none() && record.problem.is_empty() {
-            record.problem = full_pool(&state, &record).unwrap_or_default();
+        if record.end.is_none() {
+            record.problem = record.trouble().to_owned();
         }
         job(record)
     };
@@ -111,18 +108,6 @@ fn no_worker(control: &Control, job: &Job) -> Option<String> {
     }
     let is_served = job.can_be_read_only() || workers.iter().any(|(_, writes)| *writes);
     (!is_served).then(|| format!("{} is read_only for all workers", job.repository))
-}
-
-/// A restore's writes wait there as a host's do, which its worker can't tell from a slow node.
-fn full_pool(state: &ClusterState, job: &Job) -> Option<String> {
-    let volume = state.volume(job.volume.filter(|_| job.fills())?)?;
-    let mut pools = state.pools_under(&volume.part);
-    let full =
-        pools.find(|pool| pool.space.used_bytes > pool.space.percent_of_capacity(FULL_PERCENT))?;
-    Some(format!(
-        "a pool of {} is full or nearly full: see `ballastctl status`",
-        state.node(full.node)?.name
-    ))
 }
 
 fn note(progress: &Progress, state: api::JobState) -> String {

@@ -19,7 +19,10 @@ use ballast_api::v1::volume_source::Source as NamedSource;
 use ballast_api::{rpc, v1 as api};
 use ballast_block::show::show_size;
 use ballast_block::{IoError, SnapshotId, VolumeId};
-use ballast_cluster::backups::protocol::{ListedBackup, ListedSeries, Listing, Purpose, Question};
+use ballast_cluster::backups::orphans::{checked, of_no_live_volume};
+use ballast_cluster::backups::protocol::{
+    ListedBackup, ListedSeries, Listing, Purpose, Question, UnreadSeries,
+};
 use ballast_cluster::backups::{
     Ask, BackupCommand, BackupWork, CheckWork, Edit, EditWork, Handle, Id, Job, Repository, Work,
 };
@@ -347,6 +350,16 @@ pub async fn look_up(
     purpose: Purpose,
     after: Option<Id>,
 ) -> Result<(String, Listing)> {
+    ask_worker(control, named, Question { purpose, after, ..Question::default() }).await
+}
+
+/// Fills in what the question is about.
+async fn ask_worker(
+    control: &Control,
+    named: &str,
+    question: Question,
+) -> Result<(String, Listing)> {
+    let purpose = question.purpose;
     let of_handle = named::spelled_out(control, named).await?;
     let named = of_handle.as_deref().unwrap_or(named);
     let (name, text) = named.split_once('/').unwrap_or((named, ""));
@@ -359,8 +372,7 @@ pub async fn look_up(
         repository: name.clone(),
         repository_id: id,
         text: text.to_owned(),
-        purpose,
-        after,
+        ..question
     };
     match control.workers.ask(&control.env, question).await? {
         Listing { problem, is_unknown: true, .. } => {
@@ -369,8 +381,37 @@ pub async fn look_up(
         Listing { problem, .. } if !problem.is_empty() => {
             Err(BackupCallError::StoreFailed(name, problem).into())
         }
-        listing => Ok((name, listing)),
+        listing if purpose == Purpose::List => Ok((name, listing)),
+        listing => match namesake(&control.state(), (&name, text), &listing) {
+            Some(UnreadSeries { problem, .. }) => {
+                Err(BackupCallError::StoreFailed(name, problem.clone()).into())
+            }
+            None => Ok((name, listing)),
+        },
     }
+}
+
+/// An unread series that the cluster knows by the name in `text`. The series that the worker has
+/// found under that name may then be the wrong one, unless a volume here has that series.
+fn namesake<'a>(
+    state: &ClusterState,
+    (repository, text): (&str, &str),
+    listing: &'a Listing,
+) -> Option<&'a UnreadSeries> {
+    let asked = text.split_once('@').map_or(text, |(name, _)| name);
+    let has_name = |id: VolumeId, name: &str| {
+        let claim = state.volume(id).and_then(|volume| volume.profile.claim.as_ref());
+        name == asked || claim.is_some_and(|own| format!("{}/{}", own.namespace, own.name) == asked)
+    };
+    let is_current = |found: &ListedSeries| {
+        let own = found.volume.and_then(|id| state.volume(id)?.series_in(repository));
+        own.is_some_and(|series| series.id == found.id)
+    };
+    listing.unread.iter().filter(|_| !listing.series.iter().any(is_current)).find(|unread| {
+        checked(state).any(|(volume, name, series)| {
+            (&*series.repository, series.id) == (repository, unread.id) && has_name(volume, name)
+        })
+    })
 }
 
 async fn one_series(
@@ -408,7 +449,12 @@ pub async fn edit(control: &Control, id: Id, named: &str, edit: Edit, force: boo
         Edit::Delete => Purpose::Delete,
         Edit::DeleteAtOnce => Purpose::DeleteAtOnce,
     };
-    let (repository, series) = one_series(control, named, purpose).await?;
+    let (repository, series) = match one_series(control, named, purpose).await {
+        Err(error) if error.is(BackupCallError::BACKUP_NOT_FOUND) && edit != Edit::Undelete => {
+            vanished(&control.state(), named).ok_or(error)?
+        }
+        found => found?,
+    };
     let is_own = series.cluster == Some(control.state().cluster());
     if !is_own && !force && edit != Edit::Undelete {
         return Err(BackupCallError::BackupsOfOtherCluster(series.name).into());
@@ -416,6 +462,16 @@ pub async fn edit(control: &Control, id: Id, named: &str, edit: Edit, force: boo
     let backups = series.backups.iter().map(|backup| backup.id).collect();
     let work = EditWork { backups, edit, snapshots: Vec::new() };
     ask(control, job_for(control, id, (repository, &series), Work::Edit(work)), false).await
+}
+
+/// The series that `REPOSITORY/ID@all` names, if only the cluster's record of its damage is left.
+/// Deleting its backups ends the report of their loss.
+fn vanished(state: &ClusterState, named: &str) -> Option<(String, ListedSeries)> {
+    let (_, name, series) = of_no_live_volume(state).find(|(.., series)| {
+        series.found.damaged > 0 && named == format!("{}/{}@all", series.repository, series.id)
+    })?;
+    let (id, name, cluster) = (series.id, name.to_owned(), Some(state.cluster()));
+    Some((series.repository.clone(), ListedSeries { id, name, cluster, ..ListedSeries::default() }))
 }
 
 /// Asks for every byte of a series to be read.
@@ -456,13 +512,20 @@ fn page((repository, id): (&str, Id), listing: Listing) -> api::ListBackupsRespo
     let warning = |series: &ListedSeries| {
         format!("{}, so newer backups of {} may be lost", series.warning, series.name)
     };
+    let unread = listing.unread.iter().map(|UnreadSeries { id, problem }| {
+        format!("the backups of {repository}/{id} are not listed: {problem}")
+    });
     let all = listing.series.iter();
     api::ListBackupsResponse {
         backups: all
             .clone()
             .flat_map(|series| series.backups.iter().map(move |backup| one(series, backup)))
             .collect(),
-        warnings: all.filter(|series| !series.warning.is_empty()).map(warning).collect(),
+        warnings: all
+            .filter(|series| !series.warning.is_empty())
+            .map(warning)
+            .chain(unread)
+            .collect(),
         next_page_token: listing.next.map_or_default(|id| id.to_string()),
     }
 }

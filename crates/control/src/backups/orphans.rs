@@ -13,7 +13,7 @@ use ballast_cluster::backups::protocol::{ListedSeries, Purpose};
 use ballast_cluster::backups::{BackupCommand, Id, Orphan, Series, orphans};
 use ballast_node::controller::{Controller, Requeue, Schedule};
 
-use super::{look_up, workers_of};
+use super::{BackupCallError, look_up, workers_of};
 use crate::control::Control;
 use crate::error::Result;
 
@@ -29,8 +29,7 @@ impl Controller for OrphanSearch {
     type Key = (String, Id);
     /// Whether a search has succeeded.
     type Memory = bool;
-    const SCHEDULE: Schedule =
-        Schedule::poll(ROUND).concurrency(1).backoff(RETRY_AFTER, RETRY_AFTER);
+    const SCHEDULE: Schedule = Schedule::poll(ROUND).backoff(RETRY_AFTER, RETRY_AFTER);
 
     fn all(&self, state: &ClusterState) -> Vec<Self::Key> {
         state.backups().repositories().clone().into_iter().collect()
@@ -57,7 +56,7 @@ impl Controller for OrphanSearch {
 
 /// Lists the whole repository, and has the cluster record those series.
 async fn adopt(control: &Control, repository: &str) -> Result<()> {
-    let (cluster, mut after) = (control.state().cluster(), None);
+    let (cluster, mut after, mut unread) = (control.state().cluster(), None, None);
     loop {
         let (_, listing) = look_up(control, repository, Purpose::List, after).await?;
         let known = orphans::known(&control.state(), repository);
@@ -74,9 +73,11 @@ async fn adopt(control: &Control, repository: &str) -> Result<()> {
                 control.decide(BackupCommand::Adopt(Orphan { volume, name, series })).await?;
             }
         }
+        unread = unread.or(listing.unread.into_iter().find(|series| !known.contains(&series.id)));
         after = listing.next;
         if after.is_none() {
-            return Ok(());
+            let failed = |problem| BackupCallError::StoreFailed(repository.to_owned(), problem);
+            return unread.map_or(Ok(()), |series| Err(failed(series.problem).into()));
         }
     }
 }

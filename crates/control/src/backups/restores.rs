@@ -4,7 +4,9 @@ use ballast_api::{rpc, v1 as api};
 use ballast_block::key::DEFAULT_KEY;
 use ballast_block::limits::VOLUME_BYTES_MIN;
 use ballast_cluster::backups::protocol::Purpose;
-use ballast_cluster::backups::{self, Id, Job, RestoreVolume, RestoreWork, Work, check_request};
+use ballast_cluster::backups::{
+    self, Id, Job, RestoreVolume, RestoreWork, Space, Work, check_request,
+};
 use ballast_cluster::health::check_new;
 use ballast_cluster::{Coded, CreateVolume, Volume, check_volume_name, requests};
 use ballast_secure::Role;
@@ -31,7 +33,8 @@ impl Handler for rpc::RestoreBackup {
     const NEEDS: Needs = Needs::Joined;
 
     fn admin_only(request: &Self::Request) -> Option<&'static str> {
-        request.standby.then_some("make standbys")
+        let fills = request.fill_pools.then_some("let a restore fill pools");
+        request.standby.then_some("make standbys").or(fills)
     }
 
     fn audit(request: &Self::Request) -> Option<Audit> {
@@ -141,12 +144,21 @@ async fn begin(
         return Err(BackupCallError::VolumeTooSmallForBackup { least }.into());
     }
     control.check_state_room()?;
+    let space = Space { bytes: backup.write_bytes, fills_pools: request.fill_pools };
+    // Below its level, a request to fill pools is refused with the advice to raise the level.
+    let space = if request.fill_pools { space } else { space.at(control.state().level()) };
     let work = match max_age {
-        Some(_) => Work::Follow(standby::work(&backup)),
+        Some(_) => Work::Follow(standby::work(&backup, space)),
         None => {
             let (backup, content, skips_damaged) =
                 (backup.id, backup.cut.content, request.skip_damaged);
-            Work::Restore(RestoreWork { backup, content, skips_damaged, ..RestoreWork::default() })
+            Work::Restore(RestoreWork {
+                backup,
+                content,
+                skips_damaged,
+                space,
+                ..RestoreWork::default()
+            })
         }
     };
     let job = Job { series: series.id, ..Job::new(id, repository, work, create.created_at_ms) };

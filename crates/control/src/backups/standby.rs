@@ -3,23 +3,28 @@
 //! `crates/cluster/src/commands/backups/standby.rs` decides. Here is what needs a worker's or a
 //! volume leader's word first.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_api::{rpc, v1 as api};
 use ballast_block::{Epoch, VolumeId};
-use ballast_cluster::backups::protocol::{ListedBackup, ListedSeries, Purpose};
+use ballast_cluster::backups::protocol::{ListedBackup, ListedSeries, Purpose, Question};
 use ballast_cluster::backups::standby::{Followed, Forced, StandbyCommand, Step};
-use ballast_cluster::backups::{BackupCommand, BackupError, FollowWork, Id, Job, Series};
+use ballast_cluster::backups::{BackupCommand, BackupError, FollowWork, Id, Job, Series, Space};
 use ballast_cluster::limits::STANDBY_AGE_SECONDS_DEFAULT;
 use ballast_cluster::{ClusterState, Error, Volume};
 use ballast_env::planted::PlantedBug;
 use ballast_node::controller::{Controller, Requeue, Schedule};
 use ballast_secure::Role;
+use tokio::sync::Semaphore;
 
 use super::jobs::{job_response, show_jobs};
 use super::schedules::PERIOD_SECONDS;
-use super::{BackupCallError, job_just_made, job_of_request, one_series, repository, until_taken};
+use super::{
+    BackupCallError, ask_worker, job_just_made, job_of_request, one_series, repository, until_taken,
+};
 use crate::control::{Control, parse_id};
 use crate::error::{Result, invalid};
 use crate::server::{ADMINS, Audit, Context, Handler, Needs};
@@ -32,8 +37,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(30);
 /// The same after one that has failed, so that a worker's restart is soon forgotten.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
-/// Standbys that look for a newer backup at once. Each is a catalog in a worker's memory, and the
-/// rest of `QUESTIONS_MAX` stays for users.
+/// Standbys that look for a newer backup in one repository at once. Each is a catalog in a worker's
+/// memory, and the rest of `QUESTIONS_MAX` stays for users.
 const STANDBY_LOOKS_MAX: usize = 4;
 
 impl Handler for rpc::DemoteVolume {
@@ -239,8 +244,11 @@ pub async fn promote(control: &Control, volume: &str, how: How) -> Result<Promot
 }
 
 async fn look_up(control: &Control, volume: &Volume) -> Result<ListedSeries> {
-    let Series { repository, id, .. } = volume.standby_series().expect("a standby has one");
-    Ok(one_series(control, &format!("{repository}/{id}"), Purpose::Follow).await?.1)
+    let Series { repository, id, last, .. } = volume.standby_series().expect("a standby has one");
+    let since = last.filter(|_| volume.whole_snapshot().is_some()).map(|last| last.backup);
+    let question = Question { purpose: Purpose::Follow, since, ..Question::default() };
+    let (_, mut listing) = ask_worker(control, &format!("{repository}/{id}"), question).await?;
+    Ok(listing.series.pop().ok_or(BackupCallError::WorkerCallInvalid)?)
 }
 
 /// Whether that backup is all that the volume would be promoted with.
@@ -273,12 +281,15 @@ async fn update(control: &Control, volume: &Volume, newest: &ListedBackup) -> Re
         .into());
     }
     let recoveries = control.groups.restore_state(volume).await?.recoveries;
-    take(control, volume, control.new_id(), Step::Update(FollowWork { recoveries, ..work(newest) }))
-        .await
+    // After a final backup, the application is down until the standby has been promoted.
+    let space = Space { bytes: newest.write_bytes, fills_pools: newest.is_final };
+    let work = FollowWork { recoveries, ..work(newest, space.at(control.state().level())) };
+    take(control, volume, control.new_id(), Step::Update(work)).await
 }
 
-pub(crate) fn work(backup: &ListedBackup) -> FollowWork {
+pub(crate) fn work(backup: &ListedBackup, space: Space) -> FollowWork {
     FollowWork {
+        space,
         backup: backup.id,
         time_ms: backup.cut.time_ms,
         size_bytes: backup.cut.size_bytes,
@@ -331,38 +342,56 @@ pub(crate) async fn cut_result(
 /// Has each standby poll for a newer backup, while this node leads the cluster group.
 ///
 /// A poll is a question to a worker, and no job: most find nothing, and leave nothing in the log.
-pub(crate) struct Standbys(pub(crate) Rc<Control>);
+pub(crate) struct Standbys {
+    control: Rc<Control>,
+    /// For each repository, so that one which hangs delays no standby of another.
+    looks: RefCell<BTreeMap<String, Rc<Semaphore>>>,
+}
 
 impl Standbys {
+    pub(crate) fn new(control: Rc<Control>) -> Self {
+        Self { control, looks: RefCell::default() }
+    }
+
     fn is_due(&self, state: &ClusterState, volume: &Volume) -> bool {
         volume.is_live()
             && volume.following().is_some_and(|standby| !standby.is_in_doubt)
             && state.backups().standby_job(volume.id).is_none()
-            && self.0.is_in_charge()
+            && self.control.is_in_charge()
+    }
+
+    fn if_due(&self, id: VolumeId) -> Option<Volume> {
+        let state = self.control.state();
+        state.volume(id).filter(|volume| self.is_due(&state, volume)).cloned()
+    }
+
+    fn looks_of(&self, id: VolumeId) -> Option<Rc<Semaphore>> {
+        let repository = self.if_due(id)?.standby()?.repository.clone();
+        let mut looks = self.looks.borrow_mut();
+        looks.retain(|_, in_use| Rc::strong_count(in_use) > 1);
+        let new = || Rc::new(Semaphore::new(STANDBY_LOOKS_MAX));
+        Some(looks.entry(repository).or_insert_with(new).clone())
     }
 }
 
 impl Controller for Standbys {
     type Key = VolumeId;
     type Memory = ();
-    const SCHEDULE: Schedule =
-        Schedule::poll(ROUND).concurrency(STANDBY_LOOKS_MAX).backoff(RETRY_AFTER, RETRY_AFTER);
+    const SCHEDULE: Schedule = Schedule::poll(ROUND).backoff(RETRY_AFTER, RETRY_AFTER);
 
     fn all(&self, state: &ClusterState) -> Vec<VolumeId> {
-        if !self.0.is_in_charge() || state.backups().repositories().is_empty() {
+        if !self.control.is_in_charge() || state.backups().repositories().is_empty() {
             return Vec::new();
         }
         state.volume_ids(|volume| self.is_due(state, volume))
     }
 
     async fn reconcile(&self, id: VolumeId, (): &mut ()) -> Requeue {
-        let volume = {
-            let state = self.0.state();
-            state.volume(id).filter(|volume| self.is_due(&state, volume)).cloned()
-        };
-        match volume {
+        let Some(looks) = self.looks_of(id) else { return Requeue::Done };
+        let _turn = looks.acquire().await;
+        match self.if_due(id) {
             None => Requeue::Done,
-            Some(volume) if keep_up(&self.0, &volume).await => Requeue::After(LOOK_EVERY),
+            Some(volume) if keep_up(&self.control, &volume).await => Requeue::After(LOOK_EVERY),
             Some(_) => Requeue::Retry,
         }
     }

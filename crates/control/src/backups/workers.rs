@@ -98,8 +98,10 @@ async fn register(control: &Control, Register { name, id }: Register) -> Result<
 async fn offer(control: &Control, offer: Offer) -> Result<Answer> {
     let first_free = |state: &ClusterState| {
         let free = control.workers.due.free(control.env.now(), backups::due(state));
-        let job =
-            free.iter().find(|job| job.can_be_done_with(&offer.repositories, &offer.read_only));
+        let able =
+            free.iter().filter(|job| job.can_be_done_with(&offer.repositories, &offer.read_only));
+        // A few jobs that keep hanging would otherwise take turns with all of a worker's slots.
+        let job = able.min_by_key(|job| !job.is_urgent() && !job.problem.is_empty());
         job.map(|job| (job.number, job.heard_at))
     };
     if !offer.takes {
@@ -160,13 +162,14 @@ fn assignment(state: &ClusterState, job: Job, now_ms: u64) -> Option<Assignment>
     // A schedule of that name may be another by now.
     let schedule =
         schedule.filter(|schedule| schedule.repository.as_ref() == Some(&job.repository));
-    let series = series_of(state, &job);
+    let (series, orphan) = (series_of(state, &job), backups.orphan_of(&job));
     Some(Assignment {
         repository: backups.repository(&job.repository).ok()?,
         cluster: state.cluster(),
         last: series.and_then(|series| Some(series.last?.backup)),
         takes_over: series.is_some_and(|series| series.takes_over),
-        is_orphan: backups.is_for_orphan(&job),
+        is_orphan: orphan.is_some(),
+        found: orphan.map_or_default(|orphan| orphan.series.found.clone()),
         cut,
         keep: schedule.map(|schedule| schedule.keep),
         gaps: schedule
@@ -187,6 +190,7 @@ fn assignment(state: &ClusterState, job: Job, now_ms: u64) -> Option<Assignment>
 
 async fn report(control: &Control, report: Report) -> Result<Answer> {
     let Report { job, epoch, .. } = report;
+    let report = report.at(control.state().level());
     control.decide(BackupCommand::Report(report)).await?;
     let is_held = control.state().backups().job(job).is_some_and(|held| held.is_held_under(epoch));
     Ok(Answer { is_over: !is_held, ..Answer::default() })
@@ -208,6 +212,7 @@ async fn finish(control: &Control, mut finish: Finish) -> Result<Answer> {
         finish.problem = format!("the volume was recovered, and may have lost blocks: {remedy}");
     }
     (finish.end.at_ms, finish.absent) = (Some(control.env.wall_ms()), control.absent());
+    let finish = finish.at(control.state().level());
     control.decide(BackupCommand::Finish(finish)).await?;
     if let Some(volume) = volume.filter(|_| work.is_some_and(|restore| restore.tested_by.is_none()))
     {
@@ -374,6 +379,10 @@ async fn write(control: &Control, ask: Write) -> Result<Answer> {
     let holes_max = job.follow().map_or(0, |_| JOB_CALL_TRIM_BLOCKS_MAX);
     runs_of(&ask.blocks.runs, volume.size_bytes, holes_max)?;
     let runs = ask.blocks.unpack().ok_or(BackupCallError::WorkerCallInvalid)?;
+    if !ask.blocks.data.is_empty() {
+        let absent = control.absent();
+        job.space().unwrap_or_default().check_write(&control.state(), &volume, &absent)?;
+    }
     let written = async {
         JobClient::of_volume(&control.hosts, &volume, epoch, false).await?.write(runs).await
     };

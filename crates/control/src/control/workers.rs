@@ -8,6 +8,7 @@ use std::time::Duration;
 use ballast_cluster::Coded;
 use ballast_cluster::backups::Job;
 use ballast_cluster::backups::protocol::{Listen, Listing, Question};
+use ballast_cluster::limits::REPOSITORIES_MAX;
 use ballast_env::Env;
 use ballast_env::clock::{Instant, timeout};
 
@@ -36,11 +37,15 @@ const ANSWER_MAX: Duration = Duration::from_secs(22);
 /// also the pause after an attempt that has failed.
 const JOB_SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Users' questions that wait for a backup worker at one node. Each makes it read a repository.
+/// Users' questions about one repository that wait for a backup worker at one node. Each makes the
+/// worker read the repository.
 pub const QUESTIONS_MAX: usize = 64;
 
-/// Backup workers that one node remembers.
+/// Backup workers of one repository that one node remembers.
 const WORKERS_MAX: usize = 256;
+
+/// Repositories whose workers one node remembers. The cluster may have refused some of them.
+const NAMED_REPOSITORIES_MAX: usize = 4 * REPOSITORIES_MAX;
 
 #[derive(Debug, thiserror::Error, Coded)]
 pub enum WorkerError {
@@ -61,7 +66,8 @@ pub enum WorkerError {
     TooManyQuestions,
 }
 
-type Repositories = BTreeMap<String, bool>;
+/// By name: when each worker last began to listen, and whether it may change the repository.
+type Listeners = BTreeMap<String, (Instant, bool)>;
 
 /// A question that waits for its answer.
 struct Open {
@@ -74,8 +80,8 @@ struct Open {
 #[derive(Default)]
 pub(crate) struct Workers {
     questions: RefCell<BTreeMap<u64, Open>>,
-    /// When each worker last began to listen, and whether it may change each of its repositories.
-    listeners: RefCell<BTreeMap<String, (Instant, Repositories)>>,
+    /// By repository.
+    listeners: RefCell<BTreeMap<String, Listeners>>,
     /// Notified when either changes.
     changed: Notify,
     /// Of the jobs that are due.
@@ -106,8 +112,9 @@ impl Workers {
     /// Each one's name, and whether it may change the repository.
     pub(crate) fn workers_of(&self, now: Instant, repository: &str) -> Vec<(String, bool)> {
         let listeners = self.listeners.borrow();
-        let living = listeners.iter().filter(|(_, (at, _))| now.since(*at) < LISTENER_SILENCE_MAX);
-        living.filter_map(|(name, (_, has))| Some((name.clone(), *has.get(repository)?))).collect()
+        let all = listeners.get(repository).into_iter().flatten();
+        let living = all.filter(|(_, (at, _))| now.since(*at) < LISTENER_SILENCE_MAX);
+        living.map(|(name, (_, changes))| (name.clone(), *changes)).collect()
     }
 
     /// The first answer of any worker that has the repository.
@@ -117,7 +124,8 @@ impl Workers {
         {
             let mut questions = self.questions.borrow_mut();
             questions.retain(|_, open| !open.tell.is_closed());
-            if questions.len() >= QUESTIONS_MAX {
+            let same = questions.values().filter(|open| open.question.repository == repository);
+            if same.count() >= QUESTIONS_MAX {
                 return Err(WorkerError::TooManyQuestions);
             }
             questions.insert(id, Open { question, tell, is_fetched: false });
@@ -144,14 +152,19 @@ impl Workers {
         let Listen { worker, repositories, known, read_only } = listen;
         {
             let mut listeners = self.listeners.borrow_mut();
-            listeners.retain(|name, (at, _)| {
-                *name != worker && env.now().since(*at) < LISTENER_SILENCE_MAX
+            listeners.retain(|_, workers| {
+                workers.retain(|_, (at, _)| env.now().since(*at) < LISTENER_SILENCE_MAX);
+                !workers.is_empty()
             });
-            if listeners.len() < WORKERS_MAX {
-                let has = repositories
-                    .iter()
-                    .map(|repository| (repository.clone(), !read_only.contains(repository)));
-                listeners.insert(worker, (env.now(), has.collect()));
+            for repository in &repositories {
+                if listeners.len() >= NAMED_REPOSITORIES_MAX && !listeners.contains_key(repository)
+                {
+                    continue;
+                }
+                let workers = listeners.entry(repository.clone()).or_default();
+                if workers.len() < WORKERS_MAX || workers.contains_key(&worker) {
+                    workers.insert(worker.clone(), (env.now(), !read_only.contains(repository)));
+                }
             }
         }
         for (id, open) in self.questions.borrow_mut().iter_mut() {

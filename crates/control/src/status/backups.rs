@@ -1,7 +1,7 @@
 //! What is wrong with backups and schedules. All of it is in the cluster's state, so it needs no
 //! worker.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_api::v1 as api;
 use ballast_block::show::show_seconds;
@@ -27,6 +27,7 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     reasons.extend(
         orphans::of_no_live_volume(state).filter_map(|orphan| of_left_series(orphan.1, orphan.2)),
     );
+    reasons.extend(failing_jobs(state));
     reasons.extend(standby::behind(state, now_ms).into_iter().map(behind));
     reasons.extend(standby::takeovers(state).map(takeover));
     for node in state.nodes() {
@@ -62,8 +63,8 @@ fn overdue(
     let is_its = |job: &&Job| job.repository == repository && job.volume == Some(volume.id);
     let series = volume.series_in(repository);
     let why = match (state.backups().open().find(is_its), series.map(|series| &series.problem)) {
-        (Some(Job { number, problem, .. }), _) if !problem.is_empty() => {
-            format!("job {number} is waiting: {problem}")
+        (Some(job), _) if !job.trouble().is_empty() => {
+            format!("job {} is waiting: {}", job.number, job.trouble())
         }
         (Some(Job { number, holder: None, .. }), _) => {
             format!(
@@ -87,6 +88,26 @@ fn overdue(
         volume.name, schedule.name
     );
     degraded("backup-overdue", &volume.name, message)
+}
+
+/// One reason for each repository, because trouble with a store stops all of the store's jobs.
+fn failing_jobs(state: &ClusterState) -> impl Iterator<Item = api::HealthReason> {
+    let mut failing: BTreeMap<&str, Vec<&Job>> = BTreeMap::new();
+    for job in state.backups().open().filter(|job| !job.trouble().is_empty()) {
+        failing.entry(&job.repository).or_default().push(job);
+    }
+    failing.into_iter().map(|(repository, jobs)| {
+        let Job { number, name, .. } = jobs[0];
+        let others = match jobs.len() - 1 {
+            0 => String::new(),
+            count => format!(" (and {count} more: see `ballastctl job list`)"),
+        };
+        let message = format!(
+            "job {number} for {name} in repository {repository} is waiting{others}: {}",
+            jobs[0].trouble()
+        );
+        degraded("job-failing", repository, message)
+    })
 }
 
 fn behind((volume, why): (&Volume, Behind<'_>)) -> api::HealthReason {
@@ -120,15 +141,30 @@ fn takeover((volume, series): (&Volume, &Series)) -> api::HealthReason {
 
 /// It goes by the series' id, because the name may be another volume's by now.
 fn of_left_series(name: &str, series: &Series) -> Option<api::HealthReason> {
-    let (count, repository, id) = (series.found.damaged, &series.repository, series.id);
+    let (count, id) = (series.found.damaged, series.id);
     (count > 0).then(|| {
         let message = format!(
             "an earlier backup series of volume {name} has backups that may be damaged ({count}): \
-             run `ballastctl backup list {repository}/{id}` to see which. Restore what you need, \
-             then delete the damaged backups"
+             {}",
+            advice(
+                series,
+                &id.to_string(),
+                "Restore what you need, then delete the damaged backups"
+            )
         );
         degraded("backup-damaged", &id.to_string(), message)
     })
+}
+
+/// What to do about the damage of a series that goes by `name`.
+fn advice(series: &Series, name: &str, remedy: &str) -> String {
+    match series.found.cause.as_str() {
+        "" => format!(
+            "run `ballastctl backup list {}/{name}` to see which. {remedy}",
+            series.repository
+        ),
+        cause => cause.to_owned(),
+    }
 }
 
 fn of_series(volume: &Volume, series: &Series, reasons: &mut Vec<api::HealthReason>) {
@@ -140,9 +176,8 @@ fn of_series(volume: &Volume, series: &Series, reasons: &mut Vec<api::HealthReas
     }
     if let count @ 1.. = series.found.damaged {
         let message = format!(
-            "volume {name} has backups in {repository} that may be damaged ({count}): run \
-             `ballastctl backup list {repository}/{name}` to see which. Make a new backup, then \
-             delete the damaged ones"
+            "volume {name} has backups in {repository} that may be damaged ({count}): {}",
+            advice(series, name, "Make a new backup, then delete the damaged ones")
         );
         reasons.push(degraded("backup-damaged", name, message));
     }
@@ -156,26 +191,22 @@ fn of_series(volume: &Volume, series: &Series, reasons: &mut Vec<api::HealthReas
     }
 }
 
-/// Jobs that do not go on, and schedules that volumes name and the cluster lacks.
+/// Jobs that no worker takes, and schedules that volumes name and the cluster lacks.
 pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
     let state = &seen.state;
     let served =
         state.backups().open().filter(|job| job.holder.is_some() || !job.problem.is_empty());
     let served = BTreeSet::from_iter(served.map(|job| &job.repository));
-    let waiting = backups::due(state).filter_map(|job| {
-        let is_old = seen.wall_ms().saturating_sub(job.asked_ms) > UNTAKEN_MS_MAX;
-        let problem = match job.problem.as_str() {
-            "" if is_old && !served.contains(&job.repository) => {
-                "no backup worker has picked up the job. Start `ballast-backup run`"
-            }
-            "" => return None,
-            problem => problem,
-        };
-        Some(note(
-            "job-waits",
-            &job.name,
-            format!("job {} for {} is waiting: {problem}", job.number, job.name),
-        ))
+    let untaken = backups::due(state).filter(|job| {
+        seen.wall_ms().saturating_sub(job.asked_ms) > UNTAKEN_MS_MAX
+            && !served.contains(&job.repository)
+    });
+    let waiting = untaken.map(|Job { number, name, .. }| {
+        let message = format!(
+            "job {number} for {name} is waiting: no backup worker has picked up the job. Start \
+             `ballast-backup run`"
+        );
+        note("job-waits", name, message)
     });
     let named = state.volumes().filter(|volume| volume.is_live());
     let named = named

@@ -149,7 +149,8 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
         let some = examples(volumes);
         let message = format!(
             "key {key} (fingerprint {:016x}) is missing on {nodes}, so replicas there cannot \
-             serve ({some}): copy the key file into keys.dir there. No data is damaged",
+             serve ({some}): copy the key file into keys.dir there. No data is damaged. If no copy \
+             of the key is left, restart no node, and copy the volumes that still serve",
             key.fingerprint
         );
         reasons.push(degraded("key-missing", &key.to_string(), message));

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ballast_block::{NodeId, PoolId, SnapshotId, VolumeId};
+use ballast_block::{Feature, Level, NodeId, PoolId, SnapshotId, VolumeId};
 
 use super::{named, orphans, restores, standby};
 use crate::error::Error;
@@ -86,12 +86,43 @@ pub struct Finish {
     /// A backup has failed because the series has another owner.
     #[stored(9, bool)]
     pub is_taken_over: bool,
-    /// A check has found an orphan without backups, or with another owner.
+    /// A check has found an orphan with another owner, or without backups and packs.
     #[stored(10, bool)]
     pub is_series_over: bool,
 }
 
+impl Report {
+    /// Leaves out what a cluster at that level cannot store.
+    pub fn at(mut self, level: Level) -> Self {
+        if !level.has(Feature::JobFindings) {
+            self.progress.stall.clear();
+        }
+        self
+    }
+
+    pub(super) fn has_findings(&self) -> bool {
+        self.clone().at(Level::OLDEST) != *self
+    }
+}
+
 impl Finish {
+    /// Leaves out what a cluster at that level cannot store.
+    pub fn at(mut self, level: Level) -> Self {
+        if !level.has(Feature::JobFindings) {
+            self.progress.iter_mut().for_each(|progress| progress.stall.clear());
+            self.found = self.found.map(|Found { good_ms, damaged, .. }| Found {
+                good_ms,
+                damaged,
+                ..Found::default()
+            });
+        }
+        self
+    }
+
+    pub(super) fn has_findings(&self) -> bool {
+        self.clone().at(Level::OLDEST) != *self
+    }
+
     /// The end of a job that no worker reports.
     pub fn new(job: u64, outcome: Outcome, at_ms: Option<u64>, problem: &str) -> Self {
         let end = End { outcome, at_ms, backup: None };
@@ -285,7 +316,7 @@ pub(super) fn report(state: &mut ClusterState, report: Report) -> bool {
 }
 
 fn bounded(progress: Progress) -> Progress {
-    Progress { note: shortened(&progress.note), ..progress }
+    Progress { note: shortened(&progress.note), stall: shortened(&progress.stall), ..progress }
 }
 
 pub(super) fn finish(state: &mut ClusterState, mut finish: Finish) -> Result<bool, Error> {
@@ -332,6 +363,8 @@ pub(super) fn end(state: &mut ClusterState, finish: Finish) {
             if let Some(series) = series_of(state, job.volume, &job) {
                 note_end(series, &job, &finish);
                 restores::test_if_due(state, &job, &finish.absent);
+            } else {
+                orphans::keep_until_freed(state, &job, &finish);
             }
         }
     }
@@ -369,7 +402,9 @@ pub(super) fn series_of<'a>(
 }
 
 fn note_end(series: &mut Series, job: &Job, finish: &Finish) {
-    series.found = finish.found.unwrap_or(series.found);
+    if let Some(found) = &finish.found {
+        series.found = Found { cause: shortened(&found.cause), ..found.clone() };
+    }
     series.visited_ms = finish.end.at_ms.unwrap_or(series.visited_ms);
     let Work::Backup(work) = &job.work else { return };
     if finish.end.outcome != Outcome::Cancelled {
@@ -394,7 +429,10 @@ fn count_for_group(state: &mut ClusterState, job: &Job) {
     }
 }
 
-/// Ends the jobs that take space on a pool which is nearly full. Returns whether there were any.
+/// Ends jobs that take space on a pool which is nearly full. Returns whether there were any.
+///
+/// Jobs of a repository in trouble have held their snapshots longest, so they go first. The others
+/// follow only if the pool's next report is no better.
 pub(crate) fn make_room(state: &mut ClusterState, pool: PoolId) -> bool {
     let Some(Pool { node, .. }) = state.pool(pool).filter(|pool| is_too_full(pool)) else {
         return false;
@@ -404,7 +442,7 @@ pub(crate) fn make_room(state: &mut ClusterState, pool: PoolId) -> bool {
          space that it held: free some",
         node.0
     );
-    fail_all(state, &problem, |state, job| {
+    let takes_space = |state: &ClusterState, job: &Job| {
         let held = state.snapshot_of(job);
         let of_snapshot = held
             .filter(|(_, snapshot)| !snapshot.is_listed() && snapshot.clones == 0)
@@ -412,7 +450,15 @@ pub(crate) fn make_room(state: &mut ClusterState, pool: PoolId) -> bool {
         let scratch = job.restore().and_then(|restore| restore.tested_by).and(job.volume);
         let mut volumes = of_snapshot.into_iter().chain(scratch.and_then(|id| state.volume(id)));
         volumes.any(|volume| state.pools_under(&volume.part).any(|own| own.id == pool))
-    })
+    };
+    let in_trouble = state.backups.open().filter(|job| !job.trouble().is_empty());
+    let in_trouble = BTreeSet::from_iter(in_trouble.map(|job| job.repository.clone()));
+    let goes_first = |state: &ClusterState, job: &Job| {
+        state.level.has(Feature::JobSpace)
+            && in_trouble.contains(&job.repository)
+            && takes_space(state, job)
+    };
+    fail_all(state, &problem, goes_first) || fail_all(state, &problem, takes_space)
 }
 
 /// Ends the jobs that need a snapshot which its volume no longer has.

@@ -11,6 +11,7 @@ pub mod orphans;
 pub mod protocol;
 pub(crate) mod restores;
 pub mod schedules;
+pub(crate) mod space;
 pub mod standby;
 pub mod together;
 
@@ -20,7 +21,7 @@ pub use self::jobs::{Ask, Finish, Report, Take, due, urgent};
 pub use self::named::Release;
 pub use self::restores::{RestoreVolume, check_request};
 pub use self::schedules::{Run, SetSchedule};
-use self::standby::StandbyCommand;
+use self::standby::{StandbyCommand, Step};
 pub use super::creation::check_backup;
 use super::{Apply, Effect};
 use crate::error::Error;
@@ -75,6 +76,9 @@ impl Apply for BackupCommand {
     fn level(&self) -> Level {
         match self {
             Self::Adopt(_) => Feature::OrphanSeries.since(),
+            Self::Report(report) if report.has_findings() => Feature::JobFindings.since(),
+            Self::Finish(finish) if finish.has_findings() => Feature::JobFindings.since(),
+            Self::Standby(StandbyCommand { step: Step::Update(work), .. }) => work.space.level(),
             _ => Feature::Backups.since(),
         }
     }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use prost::{Enumeration, Message};
 
 use super::jobs::{Finish, Report};
-use crate::model::{AsId, BackupId, Gap, Id, Job, Keep, SnapshotContent};
+use crate::model::{AsId, BackupId, Found, Gap, Id, Job, Keep, SnapshotContent};
 use crate::stored::{Record, Stored, stored_as};
 
 #[derive(Clone, Debug, PartialEq, Stored)]
@@ -148,6 +148,9 @@ pub struct Assignment {
     /// See [`super::orphans`].
     #[stored(11, bool)]
     pub is_orphan: bool,
+    /// What the last job has found in an orphan.
+    #[stored(12, message)]
+    pub found: Found,
     /// The times of backups that don't count for `keep`, because their groups lack another.
     #[stored(30, message)]
     pub gaps: Vec<Gap>,
@@ -277,6 +280,9 @@ pub struct Question {
     /// A list goes on behind this series.
     #[stored(6, message)]
     pub after: Option<Id>,
+    /// The backup that a standby has, for [`ListedBackup::write_bytes`].
+    #[stored(7, message)]
+    pub since: Option<BackupId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -313,6 +319,17 @@ pub struct Listing {
     /// The problem is that the text names nothing, or too much.
     #[stored(5, bool)]
     pub is_unknown: bool,
+    /// The series that the text may name too, because their catalogs could not be read.
+    #[stored(6, message)]
+    pub unread: Vec<UnreadSeries>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Stored)]
+pub struct UnreadSeries {
+    #[stored(1, message)]
+    pub id: Id,
+    #[stored(2, string)]
+    pub problem: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Stored)]
@@ -353,6 +370,10 @@ pub struct ListedBackup {
     /// It is the series' newest, and its owner has given the series up.
     #[stored(7, bool)]
     pub is_final: bool,
+    /// At most so many bytes are written to restore it, or to update the standby that asks; 0 if
+    /// that is unknown.
+    #[stored(8, uint64)]
+    pub write_bytes: u64,
 }
 
 stored_as!(Page, Blocks);

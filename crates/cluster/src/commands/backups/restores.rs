@@ -3,18 +3,18 @@
 //! A restore that fails takes its volume with it, so no host ever gets half of a backup. A restore
 //! test fills a scratch volume, which goes in any case.
 
-use ballast_block::{Epoch, Feature, Level, NodeId, VolumeId};
+use ballast_block::{Epoch, Feature, Level, NodeId, PoolId, ShardId, VolumeId};
 
 use super::jobs::Finish;
-use super::{jobs, standby};
+use super::{jobs, space, standby};
 use crate::commands::creation::{CreateVolume, check_backup, check_create_volume};
 use crate::commands::{Apply, Effect, placement, requests};
 use crate::error::Error;
 use crate::limits::SNAPSHOT_POOL_PERCENT_MAX;
 use crate::model::{
     BackupError, CheckWork, ClusterState, Edit, FollowWork, Id, Job, Lease, LeaseMode, LeaseOwner,
-    Outcome, Replica, RestoreTest, RestoreWork, Series, Standby, Volume, VolumeBackups,
-    VolumePhase, Work, shortened,
+    Outcome, Pool, Replica, RestoreTest, RestoreWork, Series, Space, Standby, Volume,
+    VolumeBackups, VolumePhase, Work, shortened,
 };
 use crate::stored::{StateProblem, Stored};
 
@@ -68,7 +68,10 @@ pub(crate) fn begin(state: &mut ClusterState, command: RestoreVolume) -> Result<
         return Err(BackupError::BackupBeingDeleted { job: deletion.number }.into());
     }
     let (id, name) = (create.volume, create.name.clone());
-    state.create_volume(create)?;
+    check_create_volume(&create)?;
+    state.check_new_volume(&create)?;
+    let (shard, pools) = place(state, &create, &job)?;
+    state.add_volume(create, shard, &pools);
     let mut backups = VolumeBackups {
         restored_from: asked,
         restored_number: backup.number,
@@ -93,6 +96,23 @@ pub(crate) fn begin(state: &mut ClusterState, command: RestoreVolume) -> Result<
         standby::add_update(state, id, job, work);
     }
     Ok(Effect::volume(&state.volumes[&id], true))
+}
+
+/// Chooses pools that have room for the backup's data.
+fn place(
+    state: &ClusterState,
+    create: &CreateVolume,
+    job: &Job,
+) -> Result<(ShardId, Vec<PoolId>), Error> {
+    let anywhere = placement::choose(state, create)?;
+    let Some(space @ Space { bytes: bytes @ 1.., .. }) = job.space() else { return Ok(anywhere) };
+    let is_test = job.restore().is_some_and(|restore| restore.tested_by.is_some());
+    let percent = space.percent_for_new();
+    let has_room = |pool: &Pool| bytes <= space::room(state, pool, percent);
+    placement::choose_among(state, create, has_room).map_err(|_| match is_test {
+        true => BackupError::NoRoomForRestoreTest { bytes }.into(),
+        false => BackupError::NoRoomForRestore { bytes, percent }.into(),
+    })
 }
 
 /// Refuses if another request has restored an existing volume: the same words may mean a newer
@@ -213,7 +233,11 @@ fn due_test(state: &ClusterState, backup: &Job) -> Option<(u64, Job)> {
     let at_ms = end.at_ms.filter(|_| end.outcome == Outcome::Done)?;
     let is_recent =
         |test: &RestoreTest| test.problem.is_empty() && test.at_ms.abs_diff(at_ms) < period_ms;
-    let is_running = |job: &Job| job.series == backup.series && job.restore().is_some();
+    // At level 6, a restore from another repository counts too.
+    let is_apart =
+        |job: &Job| state.level.has(Feature::JobSpace) && job.repository != backup.repository;
+    let is_running =
+        |job: &Job| job.series == backup.series && job.restore().is_some() && !is_apart(job);
     if last.is_some_and(is_recent) || state.backups.open().any(is_running) {
         return None;
     }
@@ -221,6 +245,7 @@ fn due_test(state: &ClusterState, backup: &Job) -> Option<(u64, Job)> {
         backup: end.backup?,
         content: snapshot.content.clone(),
         tested_by: work.snapshot,
+        space: Space { bytes: snapshot.data_bytes, fills_pools: false }.at(state.level),
         ..RestoreWork::default()
     };
     let job =
@@ -242,13 +267,14 @@ fn scratch_for(state: &ClusterState, job: Job, absent: &[NodeId]) -> Result<Rest
         ..CreateVolume::default()
     };
     check_create_volume(&create)?;
-    for pool in placement::choose(state, &create)?.1 {
-        let space = state.pools[&pool].space;
-        if space.used_bytes + snapshot.data_bytes
-            > space.percent_of_capacity(SNAPSHOT_POOL_PERCENT_MAX)
-        {
-            return Err(BackupError::NoRoomForRestoreTest { bytes: snapshot.data_bytes }.into());
-        }
+    let (bytes, pools) = (snapshot.data_bytes, placement::choose(state, &create)?.1);
+    let is_full = |pool: &PoolId| {
+        let space = state.pools[pool].space;
+        space.used_bytes + bytes > space.percent_of_capacity(SNAPSHOT_POOL_PERCENT_MAX)
+    };
+    // From level 7 on, the test is admitted as any restore is.
+    if !state.level.has(Feature::JobSpace) && pools.iter().any(is_full) {
+        return Err(BackupError::NoRoomForRestoreTest { bytes }.into());
     }
     let asked = format!("{}/{}", job.repository, source.name);
     Ok(RestoreVolume { create, job, asked, max_age_seconds: 0, request: None })
@@ -260,7 +286,8 @@ impl Apply for RestoreVolume {
     }
 
     fn level(&self) -> Level {
-        self.request.map_or(Feature::Backups, |_| Feature::RequestIds).since()
+        let of_request = self.request.map_or(Feature::Backups, |_| Feature::RequestIds).since();
+        of_request.max(self.job.space().unwrap_or_default().level())
     }
 
     fn apply(self, state: &mut ClusterState) -> Result<Effect, Error> {

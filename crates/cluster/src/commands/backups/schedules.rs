@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use ballast_block::{NodeId, SnapshotId, VolumeId};
+use ballast_block::{Feature, NodeId, SnapshotId, VolumeId};
 
 use super::calendar::{self, Calendar};
 use super::{jobs, together};
@@ -149,6 +149,19 @@ pub(super) fn run(state: &mut ClusterState, run: &Run) -> bool {
     true
 }
 
+/// The open backups that hold a schedule's next run back. From level 7 on, those in a repository
+/// that the schedule has left do not.
+pub(super) fn open_jobs<'a>(
+    state: &'a ClusterState,
+    schedule: &'a Schedule,
+) -> impl Iterator<Item = &'a Job> {
+    let has_left = |job: &Job| {
+        state.level.has(Feature::JobSpace) && schedule.repository.as_ref() != Some(&job.repository)
+    };
+    let is_its = |job: &Job| job.backup().is_some_and(|work| work.schedule == schedule.name);
+    state.backups.open().filter(move |job| is_its(job) && !has_left(job))
+}
+
 /// Skips the volumes whose last job of this schedule is still open. Returns the problems.
 fn ask_for_backups(
     state: &mut ClusterState,
@@ -160,9 +173,8 @@ fn ask_for_backups(
         return vec![error.to_string()];
     }
     let work = BackupWork { schedule: run.schedule.name.clone(), ..BackupWork::default() };
-    let busy = BTreeSet::from_iter(
-        state.backups.open_of_schedule(&work.schedule).filter_map(|job| job.volume),
-    );
+    let schedule = &state.backups.schedules[&work.schedule];
+    let busy = BTreeSet::from_iter(open_jobs(state, schedule).filter_map(|job| job.volume));
     for volume in volumes.iter().filter(|id| !busy.contains(id)) {
         let (id, repository) = (run.random.derive(&volume.to_string()), repository.to_owned());
         let job = Job::new(id, repository, Work::Backup(work.clone()), asked_ms);

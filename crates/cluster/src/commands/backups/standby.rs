@@ -42,7 +42,7 @@ pub struct StandbyCommand {
     pub random: Id,
     #[stored(4, uint64)]
     pub at_ms: u64,
-    /// For a demotion: the nodes whose pools' fill is not known to be current.
+    /// For a demotion or an update: the nodes whose pools' fill is not known to be current.
     #[stored(12, uint32)]
     pub absent: Vec<NodeId>,
     #[stored(5..=11)]
@@ -119,9 +119,9 @@ pub fn behind(state: &ClusterState, now_ms: u64) -> Vec<(&Volume, Behind<'_>)> {
     let all = state.volumes().filter(|volume| volume.is_live());
     let all = all.filter_map(|volume| Some((volume, volume.following()?)));
     all.filter_map(|(volume, standby)| {
-        let of_job = state.backups.standby_job(volume.id).map(|job| &job.problem);
+        let of_job = state.backups.standby_job(volume.id).map(Job::trouble);
         let problem =
-            of_job.into_iter().chain([&standby.problem]).find(|problem| !problem.is_empty());
+            of_job.into_iter().chain([&*standby.problem]).find(|problem| !problem.is_empty());
         let since_ms = standby.whole.map_or(volume.created_at_ms, |whole| whole.time_ms);
         let why = match (problem, now_ms.saturating_sub(since_ms) / 1000) {
             _ if standby.is_in_doubt => Behind::InDoubt,
@@ -318,7 +318,8 @@ fn follow(
     }
     // A standby's head may be half written over. What it has of that is known only for its series.
     let last = known.and_then(|series| series.last).filter(|_| is_same || before.is_none());
-    let found = Found { good_ms: known.and_then(|series| series.found.good_ms), damaged: 0 };
+    let found =
+        Found { good_ms: known.and_then(|series| series.found.good_ms), ..Found::default() };
     let (whole, begun) = match before {
         Some(standby) => {
             // No catalog has this backup, which stands for those that the lost log has begun.
@@ -477,6 +478,7 @@ fn update(
         return Ok(false);
     }
     check_volume_size(&volume.name, volume.size_bytes.max(work.size_bytes))?;
+    work.space.admit(state, volume, &command.absent)?;
     let is_known = volume.whole_snapshot().is_some() && standby.begun.len() < STANDBY_BEGUN_MAX;
     let (base, begun) = (standby.whole.filter(|_| is_known), standby.begun.clone());
     let work = FollowWork { base, begun, is_first: false, result: None, ..work };

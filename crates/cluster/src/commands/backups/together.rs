@@ -5,7 +5,7 @@
 
 use ballast_block::VolumeId;
 
-use super::jobs;
+use super::{jobs, schedules};
 use crate::error::Error;
 use crate::limits::GROUP_VOLUMES_MAX;
 use crate::model::{
@@ -25,7 +25,7 @@ pub fn other_series(state: &ClusterState, schedule: &Schedule, job: &Job) -> Vec
 
 /// Skips the time while a job of the last one is open: all volumes must begin together.
 pub(super) fn run(state: &ClusterState, schedule: &mut Schedule) {
-    if state.backups.open_of_schedule(&schedule.name).next().is_none() {
+    if schedules::open_jobs(state, schedule).next().is_none() {
         let is_owed = state.volumes().any(|volume| schedule.is_for(volume));
         schedule.together.get_or_insert_default().is_owed = is_owed;
         schedule.problem.clear();

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use ballast_block::{PoolId, ReplicaId};
 
+use crate::commands::backups::space;
 use crate::commands::creation::CreateVolume;
 use crate::commands::placement;
 use crate::error::Error;
@@ -75,21 +76,11 @@ pub(crate) fn check_room(
     pool: &Pool,
     needs_bytes: u64,
 ) -> Result<(), Obstacle> {
-    let room_bytes = room(state, pool);
+    let room_bytes = space::room(state, pool, MOVE_POOL_PERCENT_MAX);
     if needs_bytes > room_bytes || pool.space.free_bytes() == 0 {
         return Err(Obstacle::NoRoom { needs_bytes, room_bytes });
     }
     Ok(())
-}
-
-/// The bytes that a pool can take beyond the changes that are open. What those have copied so far
-/// counts twice.
-fn room(state: &ClusterState, pool: &Pool) -> u64 {
-    let changes = state.volumes().filter_map(|volume| volume.part.change());
-    let coming =
-        changes.filter(|change| change.add.iter().any(|id| state.replicas[id].pool == pool.id));
-    let taken = coming.map(|change| change.bytes).fold(pool.space.used_bytes, u64::saturating_add);
-    pool.space.percent_of_capacity(MOVE_POOL_PERCENT_MAX).saturating_sub(taken)
 }
 
 /// Whether `pool` may get a new replica, while those in `leaving` go.

@@ -31,7 +31,7 @@ pub enum BackupCommand {
     },
     /// Delete backups. They can be undeleted for a day
     Delete {
-        /// REPOSITORY/NAME@NUMBER, @TIME, @latest or @all
+        /// REPOSITORY/NAME@NUMBER, @TIME, @latest, @foreign or @all
         backups: String,
         /// Free their space immediately. This cannot be undone
         #[arg(long)]

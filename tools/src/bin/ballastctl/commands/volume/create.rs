@@ -107,6 +107,10 @@ struct Restore {
     /// that blocks were lost
     #[arg(long, requires = "from_backup")]
     skip_damaged: bool,
+    /// Let the restore fill its pools to 98% instead of 85%, which leaves their other volumes
+    /// little room
+    #[arg(long, requires = "backups")]
+    fill_pools: bool,
     /// Do not encrypt the volume, even though the backed-up volume was encrypted
     #[arg(long, requires = "backups", conflicts_with_all = ["encrypted", "key"])]
     plain: bool,
@@ -202,6 +206,7 @@ impl Create {
             backup: backup.to_owned(),
             volume: Some(volume),
             skip_damaged: self.restore.skip_damaged,
+            fill_pools: self.restore.fill_pools,
             plain: self.restore.plain,
             standby: self.restore.standby_of.is_some(),
             max_age_seconds: self.restore.max_age,

@@ -18,8 +18,8 @@ use crate::ui::watch::{Seen, Survey};
 pub fn badge(word: &str) -> Markup {
     let (tone, sign) = match word {
         "ok" | "up" | "in sync" | "done" | "stored" | "may stop" => ("good", "✓"),
-        "degraded" | "behind" | "slow" | "blocked" | "suspect" | "doubted" | "must stay up"
-        | "is needed" | "not known" | "open" => ("warn", "▲"),
+        "degraded" | "behind" | "slow" | "blocked" | "suspect" | "archived" | "doubted"
+        | "must stay up" | "is needed" | "not known" | "open" => ("warn", "▲"),
         "unavailable" | "inaccessible" | "data-loss" | "down" | "failed" | "lost" | "failing"
         | "damaged" | "incomplete" | "no answer" | "no worker" => ("bad", "✕"),
         _ => ("plain", "●"),
