@@ -1,25 +1,29 @@
 //! One worker's attempt at one job: its calls, its progress, and its claim of the series.
 
 use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::changed::ChangedPage;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_cluster::backups::protocol::{Answer, AskRate, Assignment, Blocks, Call, Write};
-use ballast_cluster::backups::{
-    BackupId, Edit, End, Finish, Found, Job, Outcome, Progress, Report, Work,
-};
+use ballast_cluster::backups::{BackupId, Edit, End, Finish, Job, Outcome, Progress, Report, Work};
 use ballast_repository::{
-    Backup, Catalog, Claim, Finished, Generation, Owner, Repository, SeriesId, State, Terms, Writer,
+    Backup, Catalog, Claim, Error, Finished, Generation, Owner, Repository, SeriesId, Terms, Writer,
 };
 
-use crate::error::Stop;
+use crate::error::{Stop, VERIFY};
 use crate::limits::PAUSE;
+use crate::watch::{Policy, Request, Watch};
 use crate::worker::Worker;
-use crate::world::{Machine, Place, Purpose, Settings};
+use crate::world::{Machine, Purpose, Settings};
 
 /// How long a job repeats a call before it gives up: longer than an election and a restart.
 const UNANSWERED_MAX: Duration = Duration::from_mins(1);
+
+/// The age from which a backup or a check that keeps failing does without the packs that it cannot
+/// read. A store's restart takes less.
+const FAILING_MAX: Duration = Duration::from_mins(10);
 
 pub(crate) struct Attempt<'a> {
     worker: &'a Worker,
@@ -28,6 +32,7 @@ pub(crate) struct Attempt<'a> {
     /// The time, and the position and the copied blocks then, from which rates are counted.
     begun: Cell<(Duration, u64, u64)>,
     taken_at: Duration,
+    watch: Rc<Watch>,
 }
 
 impl<'a> Attempt<'a> {
@@ -35,7 +40,8 @@ impl<'a> Attempt<'a> {
         let progress = assignment.job.progress.clone();
         let taken_at = worker.machine.elapsed();
         let begun = Cell::new((taken_at, progress.position, progress.copied));
-        Self { worker, assignment, progress: RefCell::new(progress), begun, taken_at }
+        let watch = Watch::new(worker.machine.clone(), policy(&assignment));
+        Self { worker, assignment, progress: RefCell::new(progress), begun, taken_at, watch }
     }
 
     /// How long ago the job was asked for.
@@ -62,6 +68,10 @@ impl<'a> Attempt<'a> {
         Owner::Volume(self.assignment.cluster, self.job().volume.unwrap_or_default())
     }
 
+    pub(crate) fn is_of_this_cluster(&self, catalog: &Catalog) -> bool {
+        matches!(catalog.owner, Owner::Volume(cluster, _) if cluster == self.assignment.cluster)
+    }
+
     pub(crate) fn machine(&self) -> &dyn Machine {
         &*self.worker.machine
     }
@@ -73,12 +83,8 @@ impl<'a> Attempt<'a> {
         Call::AskRate(AskRate { job, epoch, repositories, read_only })
     }
 
-    fn place(&self) -> Option<&dyn Place> {
-        self.worker.places.get(&self.job().repository).map(|place| &**place)
-    }
-
     pub(crate) fn settings(&self) -> Settings {
-        self.place().map_or_default(Place::settings)
+        self.worker.place.settings()
     }
 
     pub(crate) fn log(&self, text: &str) {
@@ -98,9 +104,8 @@ impl<'a> Attempt<'a> {
 
     /// Waits for the turn of so many bytes.
     pub(crate) async fn pace(&self, bytes: u64) {
-        if let Some(delay) =
-            self.place().map(|place| place.delay(bytes)).filter(|delay| !delay.is_zero())
-        {
+        let delay = self.worker.place.delay(bytes);
+        if !delay.is_zero() {
             self.worker.machine.sleep(delay).await;
         }
     }
@@ -146,6 +151,11 @@ impl<'a> Attempt<'a> {
         let (progress, (begun, position, copied)) =
             (self.progress.borrow().clone(), self.begun.get());
         let seconds = (self.worker.machine.elapsed() - begun).as_secs_f64().max(0.001);
+        if matches!(self.job().work, Work::Check(_)) {
+            // A check has no place in a volume. Its advance shows that an earlier problem is over.
+            let position = self.watch.bytes_read.get() / BLOCK_SIZE_U64;
+            return Progress { position, stall: self.watch.stall(), ..progress };
+        }
         let (done, left) = (
             progress.position.saturating_sub(position),
             progress.blocks.saturating_sub(progress.position),
@@ -154,6 +164,7 @@ impl<'a> Attempt<'a> {
             bytes_per_second: (((progress.copied - copied) * BLOCK_SIZE_U64) as f64 / seconds)
                 as u64,
             seconds_left: (done > 0).then(|| (seconds * left as f64 / done as f64) as u64),
+            stall: self.watch.stall(),
             ..progress
         }
     }
@@ -187,10 +198,13 @@ impl<'a> Attempt<'a> {
                 self.worker.name
             )));
         }
-        self.worker
-            .open(name, self.assignment.repository.uuid(), purpose)
-            .await
-            .map_err(Stop::Later)
+        let opened = self.worker.open(self.assignment.repository.uuid(), purpose);
+        Ok(self.watch.over(&self.watched("open", opened).await.map_err(Stop::Later)?))
+    }
+
+    async fn watched<T>(&self, action: &'static str, answer: impl Future<Output = T>) -> T {
+        let name = self.job().repository.as_str().into();
+        self.watch.wait(Request { action, name, bytes: 0 }, answer).await
     }
 
     /// Opens the repository to read a backup, which the series' catalog must still have.
@@ -199,10 +213,14 @@ impl<'a> Attempt<'a> {
         id: BackupId,
     ) -> Result<(Repository, Catalog, Backup), Stop> {
         let repository = self.open(Purpose::Read).await?;
-        let catalog = repository.newest_listed(self.series()).await?.catalog;
-        let gone = || Stop::Never(format!("backup {} is no longer in the repository", id.number));
-        let backup = find(&catalog, id).ok_or_else(gone)?.clone();
-        Ok((repository, catalog, backup))
+        let newest = repository.newest_listed(self.series()).await?;
+        let gone = || match newest.why_lost(self.series()) {
+            Some(error @ Error::CatalogWithheld(_)) => error.into(),
+            Some(error) => Stop::Found(error.to_string(), VERIFY),
+            None => Stop::Never(format!("backup {} is no longer in the repository", id.number)),
+        };
+        let backup = find(&newest.catalog, id).ok_or_else(gone)?.clone();
+        Ok((repository, newest.catalog, backup))
     }
 
     /// Ends every other writer of the series, if the job is still this worker's.
@@ -220,23 +238,28 @@ impl<'a> Attempt<'a> {
         // A worker that was paused before its claim has the highest generation all the same.
         self.call(self.report(None)).await?;
         let writer = claim.open().await?;
-        self.place().inspect(|place| place.tidy(series, writer.generation()));
+        self.watched("tidy", self.worker.place.tidy(series, writer.generation())).await;
         Ok(writer)
     }
 
-    /// Commits the writer's changes, and returns what the cluster is to know of the series.
-    pub(crate) async fn commit(&self, writer: Writer) -> Result<Found, Stop> {
-        let Finished { catalog, not_freed } = writer.finish().await?;
-        if let Some(error) = not_freed {
+    /// Commits the writer's changes.
+    pub(crate) async fn commit(&self, writer: Writer) -> Result<Finished, Stop> {
+        let finished = writer.finish().await?;
+        if let Some(error) = &finished.not_freed {
             self.log(&format!("could not free all unused space: {error}"));
         }
-        let good = catalog.states().rfind(|(_, state)| *state == State::Stored);
-        let damaged =
-            catalog.states().filter(|(_, state)| !matches!(state, State::Stored | State::Deleted));
-        Ok(Found {
-            good_ms: good.map(|(backup, _)| backup.time_ms),
-            damaged: damaged.count() as u32,
-        })
+        if let Some(error) = &finished.not_refreshed {
+            self.log(&format!("could not put the label and the keys again: {error}"));
+        }
+        Ok(finished)
+    }
+}
+
+fn policy(Assignment { job, age_ms, .. }: &Assignment) -> Policy {
+    let is_failing = !job.problem.is_empty() && Duration::from_millis(*age_ms) >= FAILING_MAX;
+    match is_failing && matches!(job.work, Work::Backup(_) | Work::Check(_)) {
+        true => Policy::SkipPacks(SeriesId(job.series.uuid()).packs()),
+        false => Policy::Job,
     }
 }
 

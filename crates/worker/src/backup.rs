@@ -17,6 +17,7 @@ use ballast_repository::{Backup, Catalog, Origin, Request, SeriesId, State, Writ
 use crate::attempt::{Attempt, find, generation, id_of};
 use crate::edit::check_a_little;
 use crate::error::Stop;
+use crate::findings;
 use crate::give_way::Patience;
 use crate::source::{self, Snapshot};
 use crate::world::Purpose;
@@ -45,7 +46,7 @@ pub(crate) async fn run(attempt: &Attempt<'_>, work: &BackupWork) -> Result<Fini
         }
     }
     writer.set_final(work.is_final && is_whole);
-    let found = attempt.commit(writer).await?;
+    let found = findings::found(attempt, &attempt.commit(writer).await?);
     {
         let progress = &mut *attempt.progress.borrow_mut();
         (progress.position, progress.blocks) = (backup.blocks(), backup.blocks());
@@ -177,20 +178,25 @@ fn of_schedule<'a>(catalog: &'a Catalog, schedule: &str) -> Vec<(&'a Backup, Sta
 /// Those of `times_ms` for which another volume of the group has no whole backup.
 ///
 /// A backup of a group is good only while all of the group can be restored. The catalogs of the
-/// other volumes say that, whoever has deleted a backup there or found it damaged.
+/// other volumes say that, whoever has deleted a backup there or found it damaged. `None` if one of
+/// those catalogs cannot be read, which that volume's own job reports.
 async fn incomplete(
     attempt: &Attempt<'_>,
     schedule: &str,
     times_ms: &[u64],
-) -> Result<BTreeSet<u64>, Stop> {
+) -> Result<Option<BTreeSet<u64>>, Stop> {
     let (gaps, mut incomplete) = (&attempt.assignment.gaps, BTreeSet::new());
     incomplete.extend(times_ms.iter().filter(|time| gaps.iter().any(|gap| gap.has(**time))));
     if attempt.assignment.others.is_empty() {
-        return Ok(incomplete);
+        return Ok(Some(incomplete));
     }
     let repository = attempt.open(Purpose::Read).await?;
     for series in &attempt.assignment.others {
-        let newest = repository.newest_listed(SeriesId(series.uuid())).await?;
+        let newest = repository.newest_listed(SeriesId(series.uuid())).await;
+        let Some(newest) = newest.ok().filter(|newest| newest.lost().is_none()) else {
+            attempt.log(&format!("deletes no backups: the catalog of {series} cannot be read"));
+            return Ok(None);
+        };
         let all = of_schedule(&newest.catalog, schedule);
         // It may have joined later. To count the groups before its first does no harm if it has
         // not: they can only displace older ones, which lack it too.
@@ -200,7 +206,7 @@ async fn incomplete(
         incomplete
             .extend(times_ms.iter().filter(|time| **time >= first_ms && !whole.contains(*time)));
     }
-    Ok(incomplete)
+    Ok(Some(incomplete))
 }
 
 /// The numbers of the schedule's backups that it no longer keeps, also once it has a good one more
@@ -216,7 +222,9 @@ async fn expired(
     let mut all = of_schedule(catalog, schedule);
     all.retain(|(_, state)| *state != State::Deleted);
     let times_ms = Vec::from_iter(all.iter().map(|(backup, _)| backup.time_ms));
-    let incomplete = incomplete(attempt, schedule, &times_ms).await?;
+    let Some(incomplete) = incomplete(attempt, schedule, &times_ms).await? else {
+        return Ok(Vec::new());
+    };
     let is_good =
         |backup: &Backup, state| state == State::Stored && !incomplete.contains(&backup.time_ms);
     let times = all.iter().map(|(backup, state)| (backup.time_ms, is_good(backup, *state)));

@@ -5,6 +5,9 @@ use ballast_repository::Error;
 
 use crate::world::CallError;
 
+/// The check that follows damage which a reader has found.
+pub(crate) const VERIFY: CheckWork = CheckWork { is_whole: true, doubts: false };
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
     /// The job has ended, or is another worker's.
@@ -15,6 +18,8 @@ pub(crate) enum Stop {
     Never(String),
     /// So does a restore, whose series needs this check.
     Found(String, CheckWork),
+    /// So does a job that has found the series' catalogs lost.
+    Lost(String),
     /// So does a backup whose series has another owner.
     TakenOver(String),
 }
@@ -35,6 +40,7 @@ impl From<Error> for Stop {
             | Error::Damaged(_)
             | Error::Source(_)
             | Error::Forgetful(_)
+            | Error::CatalogWithheld(_)
             | Error::NewerCatalog(_) => Self::Later(error.to_string()),
             // The error's own advice is for a command.
             Error::Superseded => Self::Later(
@@ -42,7 +48,7 @@ impl From<Error> for Stop {
                  retries automatically"
                     .to_owned(),
             ),
-            Error::CatalogLost(_) | Error::NoCatalog(_) => Self::Never(format!(
+            Error::CatalogLost(_) | Error::NoCatalog(_) => Self::Lost(format!(
                 "{error}. If the store was emptied or restored to an earlier state, back up with \
                  --new-series"
             )),

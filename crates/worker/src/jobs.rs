@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use ballast_cluster::backups::protocol::{Assignment, Call, Offer};
-use ballast_cluster::backups::{Finish, Job, Outcome, Work};
+use ballast_cluster::backups::{Finish, Found, Job, Outcome, Work};
 use futures_util::future::{Either, select};
 
 use crate::attempt::Attempt;
@@ -80,6 +80,10 @@ impl Worker {
             Ok(finish) => finish,
             Err(Stop::Never(problem)) => failed(problem),
             Err(Stop::Found(problem, check)) => Finish { check: Some(check), ..failed(problem) },
+            Err(Stop::Lost(problem)) => {
+                let found = Found { damaged: 1, cause: problem.clone(), ..Found::default() };
+                Finish { found: Some(found), ..failed(problem) }
+            }
             Err(Stop::TakenOver(problem)) => {
                 let Job { name, repository, series, .. } = attempt.job();
                 let problem = format!(
@@ -116,6 +120,7 @@ async fn finish_with(attempt: &Attempt<'_>, finish: Finish) {
             Stop::Later(problem)
             | Stop::Never(problem)
             | Stop::Found(problem, _)
+            | Stop::Lost(problem)
             | Stop::TakenOver(problem),
         ) => {
             attempt.log(&format!(

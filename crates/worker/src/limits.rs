@@ -2,8 +2,11 @@ use std::time::Duration;
 
 use ballast_cluster::limits::JOB_CALL_BLOCKS_MAX;
 
-/// Jobs that one worker does at once. Each may take a core and 256 MiB.
-pub const JOBS_MAX: usize = 4;
+/// Jobs that a program does at once in each of so many repositories. Each job may take a core and
+/// 256 MiB. With fewer than two, a restore would wait for any long backup.
+pub fn jobs_max(repositories: usize) -> usize {
+    if repositories == 1 { 4 } else { 2 }
+}
 
 /// Time before a call that no node has answered is made again.
 pub const PAUSE: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! Tells the cluster of the worker's repositories, and answers its questions about their backups.
+//! Tells the cluster of the worker's repository, and answers its questions about the backups.
 //!
 //! A user may ask any node, so it listens at all of them.
 
@@ -10,20 +10,29 @@ use ballast_block::SnapshotId;
 use ballast_cluster::SnapshotContent;
 use ballast_cluster::backups::protocol::{
     Call, Cut, ListedBackup, ListedSeries, Listen, Listing, Purpose, Question, Register,
+    UnreadSeries,
 };
-use ballast_repository::{Backup, Error, Newest, Owner, Repository, SeriesId, State};
-use futures_util::future::{Either, join, join_all, pending, select};
+use ballast_repository::{Backup, Newest, Owner, Repository, SeriesId, State};
+use futures_util::future::{Either, join, pending, select};
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt};
 
-use crate::attempt::id_of;
+use crate::attempt::{find, id_of};
 use crate::limits::{CATALOGS_AT_ONCE, PAUSE};
-use crate::select::{self as names, SelectError, Selector, Which, Words};
+use crate::select::{self as names, SelectError, Selector, Unread, Which, Words};
+use crate::watch::{Policy, Watch};
 use crate::worker::Worker;
-use crate::world::{self, Place};
+use crate::world;
 
-/// Time between looks at which nodes there are, and whether the cluster knows the repositories.
+/// Time between looks at which nodes there are, and whether the cluster knows the repository.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
+
+/// Longest wait for one request on behalf of a question. A node waits 22 s for the answer, which
+/// must get past a series whose catalog hangs.
+const REQUEST_MAX: Duration = Duration::from_secs(8);
+
+/// After so long, no node waits for a question's answer any more.
+const QUESTION_MAX: Duration = Duration::from_secs(30);
 
 /// Series in one page of a list: a few seconds of a distant store.
 const PAGE_SERIES_MAX: usize = 200;
@@ -32,21 +41,20 @@ const PAGE_SERIES_MAX: usize = 200;
 const PAGE_BACKUPS_MAX: usize = 5_000;
 
 impl Worker {
-    /// Tells the cluster of the repositories, and answers what users ask about them. Never ends.
+    /// Tells the cluster of the repository, and answers what users ask about it. Never ends.
     pub async fn listen(&self) {
-        let registrations = self.places.iter().map(|(name, place)| self.keep_known(name, &**place));
-        join(join_all(registrations), self.listen_at_all()).await;
+        join(self.keep_known(), self.listen_at_all()).await;
     }
 
     /// Opens the repository only while the cluster lacks it, so an idle worker asks nothing of a
     /// store.
-    async fn keep_known(&self, name: &str, place: &dyn Place) {
-        let mut is_known = false;
+    async fn keep_known(&self) {
+        let (name, place, mut is_known) = (&self.repository, &self.place, false);
         loop {
             let register =
                 |id| self.link.call(None, Call::Register(Register { name: name.to_owned(), id }));
             if !is_known || register(None).await.is_ok_and(|answer| !answer.yes) {
-                let problem = match place.open(world::Purpose::Read).await {
+                let problem = match self.in_time(place.open(world::Purpose::Read)).await.flatten() {
                     Ok(repository) => {
                         let registered = register(Some(repository.id().into())).await;
                         registered.err().map(|error| error.to_string())
@@ -107,22 +115,33 @@ impl Worker {
 
     /// Returns the question's id. If the node did not hear the answer, it asks again.
     async fn tell(&self, node: String, question: Question) -> u64 {
-        let opened =
-            self.open(&question.repository, question.repository_id.uuid(), world::Purpose::Read);
         let problem = |problem, is_unknown| Listing { problem, is_unknown, ..Listing::default() };
-        let listing = match opened.await {
-            Err(text) => problem(text, false),
-            Ok(repository) => match answer(&repository, &question).await {
-                Ok(listing) => listing,
-                Err(error) => problem(error.to_string(), matches!(error, SelectError::Unknown(_))),
-            },
+        let answered = async {
+            let opened = self.open(question.repository_id.uuid(), world::Purpose::Read).await?;
+            let repository =
+                Watch::new(self.machine.clone(), Policy::Query(REQUEST_MAX)).over(&opened);
+            Ok(answer(&repository, &question).await.unwrap_or_else(|error| {
+                problem(error.to_string(), matches!(error, SelectError::Unknown(_)))
+            }))
         };
+        let listing =
+            self.in_time(answered).await.flatten().unwrap_or_else(|text| problem(text, false));
         let told =
             self.link.call(Some(&node), Call::Tell(Listing { question: question.id, ..listing }));
         if told.await.is_err() {
             self.machine.sleep(PAUSE).await;
         }
         question.id
+    }
+
+    /// Keeps work for a store that hangs from piling up.
+    async fn in_time<T>(&self, work: impl Future<Output = T>) -> Result<T, String> {
+        match select(pin!(work), self.machine.sleep(QUESTION_MAX)).await {
+            Either::Left((result, _)) => Ok(result),
+            Either::Right(_) => {
+                Err(format!("the store has not answered within {} s", QUESTION_MAX.as_secs()))
+            }
+        }
     }
 }
 
@@ -141,7 +160,8 @@ async fn answer(repository: &Repository, question: &Question) -> Result<Listing,
     if question.purpose == Purpose::List {
         return list(repository, question, &selector.name, words).await;
     }
-    let id = names::one_series(repository, &selector.name, words).await?;
+    let mut unread = Unread::default();
+    let id = names::one_series(repository, &selector.name, words, &mut unread).await?;
     let newest = repository.newest_catalog(id).await?;
     let catalog = &newest.catalog;
     // It may have listed a later backup, or the one of that snapshot.
@@ -172,10 +192,14 @@ async fn answer(repository: &Repository, question: &Question) -> Result<Listing,
         }
     };
     let chosen = BTreeSet::from_iter(chosen.iter().map(|backup| backup.number));
-    Ok(Listing {
-        series: vec![listed(id, &newest, |backup| chosen.contains(&backup.number))],
-        ..Listing::default()
-    })
+    let since = question.since.and_then(|since| find(catalog, since)).map(|backup| backup.number);
+    let series = listed(id, &newest, since, |backup| chosen.contains(&backup.number));
+    Ok(Listing { series: vec![series], unread: told(unread), ..Listing::default() })
+}
+
+fn told(unread: Unread) -> Vec<UnreadSeries> {
+    let all = unread.series.into_iter().take(PAGE_SERIES_MAX);
+    all.map(|(id, error)| UnreadSeries { id: id.0.into(), problem: error.to_string() }).collect()
 }
 
 async fn list(
@@ -184,28 +208,41 @@ async fn list(
     name: &str,
     words: Words<'_>,
 ) -> Result<Listing, SelectError> {
+    let mut unread = Unread::default();
     let mut all = match name {
         "" => Vec::from_iter(repository.series().await?),
-        _ => names::all_series(repository, name, words).await?,
+        _ => names::all_series(repository, name, words, &mut unread).await?,
     };
     all.retain(|id| question.after.is_none_or(|after| id.0 > after.uuid()));
-    let read =
-        async |id| Ok::<_, Error>(listed(id, &repository.newest_listed(id).await?, |_| true));
-    let mut pages = pin!(stream::iter(all.iter().copied()).map(read).buffered(CATALOGS_AT_ONCE));
-    let (mut listing, mut backups) = (Listing::default(), 0);
-    while let Some(series) = pages.next().await.transpose()? {
-        backups += series.backups.len();
-        let id = series.id;
-        listing.series.push(series);
-        if backups >= PAGE_BACKUPS_MAX || listing.series.len() >= PAGE_SERIES_MAX {
-            listing.next = (listing.series.len() < all.len()).then_some(id);
+    let read = async |id| {
+        let newest = repository.newest_listed(id).await;
+        (id, newest.map(|newest| listed(id, &newest, None, |_| true)))
+    };
+    let reads = stream::iter(all.iter().copied()).map(read).buffered(CATALOGS_AT_ONCE);
+    let (mut reads, mut listing, mut backups) =
+        (pin!(reads.zip(stream::iter(1..))), Listing::default(), 0);
+    while let Some(((id, series), count)) = reads.next().await {
+        match series {
+            Ok(series) => {
+                backups += series.backups.len();
+                listing.series.push(series);
+            }
+            Err(error) => unread.add(repository, id, error).await?,
+        }
+        if backups >= PAGE_BACKUPS_MAX || count >= PAGE_SERIES_MAX {
+            listing.next = (count < all.len()).then_some(id.0.into());
             break;
         }
     }
-    Ok(listing)
+    Ok(Listing { unread: told(unread), ..listing })
 }
 
-fn listed(id: SeriesId, newest: &Newest, is_chosen: impl Fn(&Backup) -> bool) -> ListedSeries {
+fn listed(
+    id: SeriesId,
+    newest: &Newest,
+    since: Option<u32>,
+    is_chosen: impl Fn(&Backup) -> bool,
+) -> ListedSeries {
     let catalog = &newest.catalog;
     let final_number = catalog.final_backup().map(|backup| backup.number);
     let backup = |(backup, state): (&Backup, State)| {
@@ -224,6 +261,7 @@ fn listed(id: SeriesId, newest: &Newest, is_chosen: impl Fn(&Backup) -> bool) ->
             state: state.to_string(),
             schedule: origin.schedule,
             snapshot: backup.origin.as_ref().map(|origin| SnapshotId(origin.snapshot)),
+            write_bytes: catalog.bytes_to_write(backup, since).unwrap_or(0),
             is_final: final_number == Some(backup.number),
         }
     };

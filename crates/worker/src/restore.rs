@@ -15,7 +15,7 @@ use ballast_repository::{Loss, Piece, Reader};
 use futures_util::future::try_join;
 
 use crate::attempt::Attempt;
-use crate::error::Stop;
+use crate::error::{Stop, VERIFY};
 use crate::source::{DataMap, data_at, garbled};
 
 /// Lost ranges that a restore names in its note. The worker's log has them all.
@@ -61,8 +61,6 @@ pub(crate) async fn run(attempt: &Attempt<'_>, work: &RestoreWork) -> Result<Fin
     Ok(Finish { check: (!reader.damaged().is_empty()).then_some(VERIFY), ..finish })
 }
 
-pub(crate) const VERIFY: CheckWork = CheckWork { is_whole: true, doubts: false };
-
 const DOUBTED: &str = "a check has found that this backup may differ from what the volume held";
 
 async fn read(reader: &mut Reader, blocks: Range<u64>, work: &RestoreWork) -> Result<Batch, Stop> {
@@ -93,6 +91,15 @@ async fn read(reader: &mut Reader, blocks: Range<u64>, work: &RestoreWork) -> Re
                 Some((last, why)) if last.end == start && *why == loss => last.end = blocks.end,
                 _ => batch.lost.push((blocks, loss)),
             },
+            // The pack may be intact, and the job keeps its progress until the pack is back.
+            Piece::Lost(_, Loss::Damaged(damage))
+                if damage.problem.is_withheld() && work.tested_by.is_none() =>
+            {
+                return Err(Stop::Later(format!(
+                    "{damage}. The restore continues when the object can be read. Run `ballastctl \
+                     backup verify` to find the backups that do not need the object"
+                )));
+            }
             Piece::Lost(_, loss) => {
                 let problem = format!(
                     "the backup lacks the bytes at {}: {loss}. Run `ballastctl backup verify` to \

@@ -1,12 +1,13 @@
 //! Which backups a word such as `db@latest` names.
 
 use std::ops::Range;
+use std::pin::pin;
 use std::str::FromStr;
 
 use ballast_repository::limits::DAY_MS;
-use ballast_repository::{Backup, Catalog, Damage, Error, Repository, SeriesId};
+use ballast_repository::{Backup, Catalog, Damage, Error, Origin, Repository, SeriesId};
 use derive_more::Display;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use jiff::fmt::strtime;
 use jiff::tz::Offset;
 use thiserror::Error;
@@ -61,6 +62,8 @@ pub enum Which {
     /// The newest that is not deleted.
     Latest,
     All,
+    /// Those that schedules of another cluster have made, which no schedule here deletes.
+    Foreign,
     /// What a failed one has left.
     Unfinished,
     Number(u32),
@@ -75,35 +78,77 @@ pub fn name_of(series: SeriesId, catalog: &Catalog) -> String {
     if catalog.name.is_empty() { series.to_string() } else { catalog.name.clone() }
 }
 
-/// The series with this id, or all with this name. At least one.
+/// The series that a command over several has left out, because reading them failed.
+#[derive(Debug, Default)]
+pub struct Unread {
+    pub series: Vec<(SeriesId, Error)>,
+}
+
+impl Unread {
+    /// Notes a failure that concerns one series. Returns the failure if the whole store is in
+    /// trouble, because each further series would then take as long to fail.
+    pub async fn add(
+        &mut self,
+        repository: &Repository,
+        series: SeriesId,
+        error: Error,
+    ) -> Result<(), Error> {
+        if matches!(error, Error::Store(_))
+            && (self.store_errors().count() >= CATALOGS_AT_ONCE || repository.keys().await.is_err())
+        {
+            return Err(error);
+        }
+        self.series.push((series, error));
+        Ok(())
+    }
+
+    fn store_errors(&self) -> impl Iterator<Item = &Error> {
+        self.series.iter().map(|(_, error)| error).filter(|error| matches!(error, Error::Store(_)))
+    }
+}
+
+/// Whether a series goes by `name`, and if so, whether the series has backups.
+async fn fits(repository: &Repository, id: SeriesId, name: &str) -> Result<Option<bool>, Error> {
+    // A volume's series has its name only in its catalog. An image's is found without one.
+    if id == repository.series_of_images(name) {
+        return Ok(Some(true));
+    }
+    let newest = repository.newest_listed(id).await?;
+    if let Some(error) = newest.why_lost(id).filter(|_| newest.id.is_none()) {
+        return Err(error);
+    }
+    let catalog = newest.catalog;
+    let origin = catalog.backups.last().and_then(|backup| backup.origin.as_ref());
+    let is_its = catalog.name == name
+        || origin.is_some_and(|origin| origin.claim == name && !name.is_empty());
+    Ok(is_its.then_some(!catalog.backups.is_empty()))
+}
+
+/// The series with this id, or all with this name. At least one. The series whose names are unknown
+/// are added to `unread`.
 pub async fn all_series(
     repository: &Repository,
     name: &str,
     words: Words<'_>,
+    unread: &mut Unread,
 ) -> Result<Vec<SeriesId>, SelectError> {
     let all = repository.series().await?;
     if let Some(id) = Uuid::try_parse(name).ok().map(SeriesId).filter(|id| all.contains(id)) {
         return Ok(vec![id]);
     }
-    // A volume's series has its name only in its catalog. An image's is found without one.
-    let of_images = repository.series_of_images(name);
-    let fits = async |id| {
-        if id == of_images {
-            return Ok(Some((id, true)));
+    let read = async |id| (id, fits(repository, id, name).await);
+    let mut reads = pin!(stream::iter(all).map(read).buffer_unordered(CATALOGS_AT_ONCE));
+    let mut found = Vec::new();
+    while let Some((id, fit)) = reads.next().await {
+        match fit {
+            Ok(fit) => found.extend(fit.map(|has_backups| (id, has_backups))),
+            Err(error) => unread.add(repository, id, error).await?,
         }
-        let catalog = match repository.newest_listed(id).await {
-            // That must not keep all other backups from being found.
-            Err(Error::NewerCatalog(_)) => return Ok(None),
-            newest => newest?.catalog,
-        };
-        let origin = catalog.backups.last().and_then(|backup| backup.origin.as_ref());
-        let is_its = catalog.name == name
-            || origin.is_some_and(|origin| origin.claim == name && !name.is_empty());
-        Ok::<_, Error>(is_its.then_some((id, !catalog.backups.is_empty())))
-    };
-    let found: Vec<_> =
-        stream::iter(all).map(fits).buffered(CATALOGS_AT_ONCE).try_collect().await?;
-    let found = Vec::from_iter(found.into_iter().flatten());
+    }
+    found.sort_unstable();
+    if let Some(error) = unread.store_errors().next().filter(|_| found.is_empty()) {
+        return Err(error.clone().into());
+    }
     // A series stays when its backups are gone, and must not make the name ambiguous for ever.
     let has_backups = found.iter().any(|(_, has_backups)| *has_backups);
     match Vec::from_iter(
@@ -118,8 +163,11 @@ pub async fn all_series(
             } else {
                 ""
             };
+            let unknown = unread.series.first().map_or_default(|(id, error)| {
+                format!(". Series {id} may have that name, but cannot be read: {error}")
+            });
             Err(SelectError::Unknown(format!(
-                "no backup is called {name:?}: see `{}`{hint}",
+                "no backup is called {name:?}: see `{}`{hint}{unknown}",
                 list.trim_end()
             )))
         }
@@ -132,8 +180,9 @@ pub async fn one_series(
     repository: &Repository,
     name: &str,
     words: Words<'_>,
+    unread: &mut Unread,
 ) -> Result<SeriesId, SelectError> {
-    match &all_series(repository, name, words).await?[..] {
+    match &all_series(repository, name, words, unread).await?[..] {
         [one] => Ok(*one),
         several => Err(SelectError::Unknown(format!(
             "several volumes were called {name:?} (see `{} list {}`). Instead of the name, use \
@@ -153,6 +202,7 @@ impl FromStr for Selector {
         let which = which.map(|which| match which {
             "latest" => Ok(Which::Latest),
             "all" => Ok(Which::All),
+            "foreign" => Ok(Which::Foreign),
             "unfinished" => Ok(Which::Unfinished),
             _ if let Ok(number) = which.parse() => Ok(Which::Number(number)),
             _ if let Ok(snapshot) = Uuid::try_parse(which) => Ok(Which::Snapshot(snapshot)),
@@ -191,6 +241,7 @@ impl Selector {
             None | Some(Which::Unfinished) => false,
             Some(Which::Latest) => Some(*backup) == latest,
             Some(Which::All) => true,
+            Some(Which::Foreign) => backup.origin.as_ref().is_some_and(Origin::is_foreign),
             Some(Which::Number(number)) => backup.number == *number,
             Some(Which::Snapshot(id)) => {
                 backup.origin.as_ref().is_some_and(|origin| origin.snapshot == *id)
@@ -204,12 +255,14 @@ impl Selector {
             _ if self.which.is_none() => {
                 format!("specify a backup, as in {name}@latest or {name}@1")
             }
-            ([first, .., last], _) if self.which != Some(Which::All) => format!(
-                "{self} matches {} backups: choose by number, from {name}@{} to {name}@{}",
-                named.len(),
-                first.number,
-                last.number
-            ),
+            ([first, .., last], _) if !matches!(self.which, Some(Which::All | Which::Foreign)) => {
+                format!(
+                    "{self} matches {} backups: choose by number, from {name}@{} to {name}@{}",
+                    named.len(),
+                    first.number,
+                    last.number
+                )
+            }
             ([], [.., other]) if other.deleted_ms.is_none() => format!("{self} is not deleted"),
             ([], [.., other]) => format!(
                 "{self} is deleted. To recover it, run `{program} undelete {name}@{}`",

@@ -10,8 +10,7 @@ use ballast_repository::{Backup, Catalog, Changes, Loss, Piece, Reader};
 use futures_util::future::try_join;
 
 use crate::attempt::{Attempt, find, id_of};
-use crate::error::Stop;
-use crate::restore::VERIFY;
+use crate::error::{Stop, VERIFY};
 use crate::source;
 use crate::world::Purpose;
 

@@ -1,4 +1,4 @@
-//! What a worker's jobs and its listener share: the link to the cluster, and the repositories.
+//! What a worker's jobs and its listener share: the link to the cluster, and the repository.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -9,53 +9,46 @@ use uuid::Uuid;
 
 use crate::world::{Link, Machine, Place, Purpose};
 
-/// Does one job at a time. A program runs several, and one more that only listens.
+/// Does one job at a time. For each repository, a program runs several, and one more that only
+/// listens.
 pub struct Worker {
     pub(crate) name: String,
     pub(crate) link: Rc<dyn Link>,
     pub(crate) machine: Rc<dyn Machine>,
-    pub(crate) places: BTreeMap<String, Rc<dyn Place>>,
+    /// The name by which the cluster knows `place`.
+    pub(crate) repository: String,
+    pub(crate) place: Rc<dyn Place>,
     /// The last problem with each thing, so that it is logged once.
     problems: RefCell<BTreeMap<String, String>>,
 }
 
 impl Worker {
-    /// `name` is what the cluster shows. `places` has the repositories by their names.
+    /// `name` is what the cluster shows.
     pub fn new(
         name: String,
         link: Rc<dyn Link>,
         machine: Rc<dyn Machine>,
-        places: BTreeMap<String, Rc<dyn Place>>,
+        (repository, place): (String, Rc<dyn Place>),
     ) -> Self {
-        Self { name, link, machine, places, problems: RefCell::default() }
+        Self { name, link, machine, repository, place, problems: RefCell::default() }
     }
 
     pub(crate) fn repositories(&self) -> Vec<String> {
-        self.places.keys().cloned().collect()
+        vec![self.repository.clone()]
     }
 
     pub(crate) fn read_only(&self) -> Vec<String> {
-        let read_only = self.places.iter().filter(|(_, place)| place.settings().is_read_only);
-        read_only.map(|(name, _)| name.clone()).collect()
+        if self.place.settings().is_read_only { self.repositories() } else { Vec::new() }
     }
 
-    /// The repository that the cluster knows by this name and id.
-    pub(crate) async fn open(
-        &self,
-        name: &str,
-        id: Uuid,
-        purpose: Purpose,
-    ) -> Result<Repository, String> {
-        let place = self
-            .places
-            .get(name)
-            .ok_or_else(|| format!("the worker {} has no repository {name}", self.name))?;
-        let repository = place.open(purpose).await?;
+    /// Opens the repository, which the cluster knows by this id.
+    pub(crate) async fn open(&self, id: Uuid, purpose: Purpose) -> Result<Repository, String> {
+        let (name, repository) = (&self.repository, self.place.open(purpose).await?);
         if repository.id() != id {
             return Err(format!(
                 "{name} on the worker {} is the repository {}, but the cluster expects {id}. \
-                 Correct the worker's configuration file, or run `ballastctl backup forget \
-                 {name}`",
+                 Check the worker's configuration file, and that the right disk is mounted. If \
+                 the expected repository is lost, run `ballastctl backup forget {name}`",
                 self.name,
                 repository.id()
             ));

@@ -45,6 +45,8 @@ pub enum Purpose {
     Add,
     /// Only a catalog changes, which must work in a full directory too.
     Change,
+    /// Such a change by a periodic check, which also asks whether the store will keep the backups.
+    Check,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,7 +59,8 @@ pub struct Settings {
     pub shape: Shape,
 }
 
-/// One repository of the worker's file.
+/// One repository of the worker's file. No method may block the thread, because a job that hangs
+/// must go on reporting.
 pub trait Place {
     fn settings(&self) -> Settings;
 
@@ -66,7 +69,7 @@ pub trait Place {
 
     /// Removes what killed writers of a series have left half-written, once that one has claimed
     /// it.
-    fn tidy(&self, series: SeriesId, claimed: Generation);
+    fn tidy(&self, series: SeriesId, claimed: Generation) -> LocalBoxFuture<'_, ()>;
 
     /// How long to wait before so many bytes are moved. All jobs share one rate.
     fn delay(&self, bytes: u64) -> Duration;

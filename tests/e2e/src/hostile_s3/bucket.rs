@@ -144,6 +144,13 @@ impl Bucket {
         self.with_expiration(name, reply)
     }
 
+    /// Does what a lifecycle rule does to the current objects whose names contain `part`.
+    pub fn expire(&mut self, part: &str) {
+        for name in self.stored(part) {
+            self.add_version(&name, None);
+        }
+    }
+
     /// False if the delete is denied.
     pub fn delete(&mut self, name: &str) -> bool {
         let is_allowed = !has_part(name, self.settings.undeletable);

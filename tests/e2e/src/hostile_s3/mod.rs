@@ -171,6 +171,11 @@ impl HostileS3 {
         locked(&self.state).injected.clear();
     }
 
+    /// Removes the current objects whose names contain `part`, without any announcement.
+    pub fn expire(&self, part: &str) {
+        locked(&self.state).bucket.expire(part);
+    }
+
     /// The requests since the last call, oldest first.
     pub fn take_requests(&self) -> Vec<Request> {
         std::mem::take(&mut locked(&self.state).requests)

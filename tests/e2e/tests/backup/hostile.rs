@@ -19,7 +19,7 @@ use crate::snapshots::image::Image;
 use crate::snapshots::{ctl, json, start};
 
 const PACKS: &str = "/packs/";
-const FROM_FILE: &str = "credentials_file = 'credentials'";
+pub const FROM_FILE: &str = "credentials_file = 'credentials'";
 const EXPIRY: Rule = Rule { id: "tidy-up", prefix: "", effect: Effect::Expire };
 
 /// The lines of a profile in a credentials file.
@@ -44,14 +44,14 @@ fn define(shell: &mut Shell, server: &HostileS3, settings: &str) {
 }
 
 /// A server with an empty bucket, and a shell that is set up for the server.
-fn empty(scratch: &Scratch, settings: &str) -> (HostileS3, Shell) {
+pub fn empty(scratch: &Scratch, settings: &str) -> (HostileS3, Shell) {
     let (server, mut shell) = (HostileS3::start(), Shell::new(scratch, ""));
     define(&mut shell, &server, settings);
     (server, shell)
 }
 
 /// The same with a repository in which `db@1` is the image `a`.
-fn one_backup(scratch: &Scratch) -> (HostileS3, Shell) {
+pub fn one_backup(scratch: &Scratch) -> (HostileS3, Shell) {
     let (server, mut shell) = empty(scratch, FROM_FILE);
     shell.run("ballast-backup init && ballast-backup import db a");
     (server, shell)
@@ -66,7 +66,7 @@ fn locked(scratch: &Scratch) -> (HostileS3, Shell) {
 }
 
 /// Chooses the requests of one kind for the objects whose names contain `part`.
-fn only(kind: Kind, part: &'static str) -> impl Fn(&Request) -> bool + Send + 'static {
+pub fn only(kind: Kind, part: &'static str) -> impl Fn(&Request) -> bool + Send + 'static {
     move |request: &Request| request.kind == kind && request.name.contains(part)
 }
 
@@ -125,7 +125,7 @@ impl PipedImport {
 }
 
 /// A cluster of one node, whose worker has backed up the volume `db` to the server.
-fn backed_up_cluster(test: &str, server: &HostileS3) -> (Cluster, Shell, Running, Image) {
+pub fn backed_up_cluster(test: &str, server: &HostileS3) -> (Cluster, Shell, Running, Image) {
     let cluster = start(test, 1, 4);
     let mut shell = Shell::beside(&cluster);
     define(&mut shell, server, &format!("{FROM_FILE}\ncheck = 'off'"));
@@ -396,6 +396,10 @@ fn no_repository_is_created_under_a_rule_that_expires_objects() {
     // Without the permission to read the rules, only a stored object's header shows the expiry.
     server.fail(Fault::ACCESS_DENIED, only(Kind::Lifecycle, ""));
     ends(shell, "ballast-backup init", 1, EXPIRY.id);
+    assert_eq!(server.stored(""), [""; 0]);
+    server.set(|bucket| bucket.rule = None);
+    shell.run("ballast-backup init");
+    server.set(|bucket| bucket.rule = Some(EXPIRY));
     ends(shell, "ballast-backup import db a", 1, EXPIRY.id);
     assert_eq!(server.stored("/series/"), [""; 0]);
 }
@@ -436,11 +440,45 @@ fn an_archived_pack_is_reported_with_the_remedy_and_is_kept() {
     let (server, mut shell) = one_backup(&scratch);
     let shell = &mut shell;
     server.set(|bucket| bucket.archived = Some(PACKS));
-    for command in ["export db@1 out", "repair"] {
-        ends(shell, &format!("ballast-backup {command}"), 1, "the object is archived. Restore");
+    for (command, code) in [("export db@1 out", 1), ("repair", 3)] {
+        ends(shell, &format!("ballast-backup {command}"), code, "is archived (restore the object");
     }
+    ends(shell, "ballast-backup list", 0, "archived");
     server.set(|bucket| bucket.archived = None);
+    ends(shell, "ballast-backup repair && ballast-backup list", 0, "stored");
     is_of(shell, "db@1", "a");
+}
+
+#[test]
+fn a_backup_job_builds_on_no_archived_pack_and_the_status_names_the_remedy() {
+    let server = HostileS3::start();
+    let (cluster, mut shell, _worker, mut db) = backed_up_cluster("backup-archived-job", &server);
+    let (first, pack) = (db.clone(), server.stored(PACKS).remove(0));
+    server.set(|bucket| bucket.archived = Some(pack.leak()));
+    db.write(&cluster, 2, 0, 4096);
+    ctl(&cluster, "backup create --volume db --wait");
+    ctl(&cluster, "volume create db2 --replicas 1 --from-backup offsite/db@2 --wait --timeout 10");
+    db.assert_at(&cluster.uri_of(1, "db2"));
+    assert_eq!(json(&cluster, "backup list")["backups"][0]["state"], "archived");
+    ends(&mut shell, "ballastctl status --exit-code", 3, "their packs are archived");
+
+    server.set(|bucket| bucket.archived = None);
+    shell.run("ballastctl backup verify offsite/db && ballastctl status --exit-code");
+    shell.run("ballast-backup export db@1 first.raw");
+    first.assert_in(&cluster.scratch.file("first.raw"));
+}
+
+#[test]
+fn each_backup_puts_the_objects_that_open_the_repository_again() {
+    let scratch = Scratch::new("backup-refresh");
+    let (server, mut shell) = one_backup(&scratch);
+    shell.run("ballast-backup key add spare.key");
+    let basics = [server.stored("/keys/"), server.stored("/repository")].concat();
+    server.take_requests();
+    shell.run("ballast-backup import db a");
+    let puts = server.take_requests().into_iter().filter(|request| request.kind == Kind::Put);
+    let puts = Vec::from_iter(puts.map(|request| request.name));
+    assert!(basics.len() == 5 && basics.iter().all(|name| puts.contains(name)), "{puts:?}");
 }
 
 #[test]
@@ -452,6 +490,7 @@ fn a_backup_job_waits_while_a_harmful_rule_exists_and_the_status_names_the_rule(
     db.write(&cluster, 2, MIB, 2 * MIB);
     ctl(&cluster, "backup create --volume db");
     until_true("the rule in the status", 60, || ctl(&cluster, "status").contains(EXPIRY.id));
+    ends(&mut shell, "ballastctl status --exit-code", 3, EXPIRY.id);
     assert_eq!((open_jobs(&cluster), server.stored(PACKS)), (1, packs));
 
     server.set(|bucket| bucket.rule = None);

@@ -64,6 +64,39 @@ fn a_development_cluster_backs_up_without_set_up_and_tells_of_damage() {
 }
 
 #[test]
+fn a_restore_that_would_fill_a_pool_is_refused_and_a_delete_frees_what_it_says() {
+    let more = vec!["--pool-size".into(), "256MiB".into()];
+    let options = Options { nodes: 1, has_worker: true, more, ..Options::volume(128) };
+    let cluster = Cluster::with("backup-space", &options);
+    let shell = &mut Shell::beside(&cluster);
+    await_repository(&cluster);
+    let capacity = json(&cluster, "pool list")["pools"][0]["capacity_bytes"].as_u64().unwrap();
+    let (mut db, mib) = (Image::blank("demo", 128), capacity / MIB * 55 / 100);
+    db.write(&cluster, 1, 0, MIB);
+    ctl(&cluster, "backup create --volume demo --wait");
+    let first = shell.run("ls data/backups/series/*/packs");
+    db.write(&cluster, 2, 0, mib * MIB);
+    ctl(&cluster, "backup create --volume demo --wait");
+    until_true("the pool's report", 60, || {
+        json(&cluster, "pool list")["pools"][0]["used_bytes"].as_u64() > Some(capacity / 2)
+    });
+    let restore = "volume create again --replicas 1 --wait --timeout 10";
+    for source in ["--from-backup local/demo@2", "--standby-of local/demo"] {
+        assert_refused(&cluster, &format!("{restore} {source}"), &format!("{mib} MiB of data"));
+    }
+    ctl(&cluster, &format!("{restore} --from-backup local/demo@1"));
+
+    ends(
+        shell,
+        "ballastctl backup delete local/demo@2",
+        0,
+        "`delete local/demo@2 --now` frees them",
+    );
+    ends(shell, "ballastctl backup delete local/demo@2 --now", 0, "Freed ");
+    assert_eq!(shell.run("ls data/backups/series/*/packs"), first);
+}
+
+#[test]
 fn a_development_cluster_says_that_its_worker_has_failed() {
     let options = Options { nodes: 1, has_worker: true, ..Options::volume(4) };
     let mut cluster = Cluster::with("backup-dev-fails", &options);

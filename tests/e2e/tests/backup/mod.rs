@@ -3,8 +3,10 @@
 mod faults;
 mod format;
 mod guide;
+mod histories;
 mod hostile;
 mod images;
+mod isolation;
 mod jobs;
 mod lock;
 mod s3;

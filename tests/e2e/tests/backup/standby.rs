@@ -120,6 +120,30 @@ fn a_standby_takes_over_and_gives_back_as_the_guide_says() {
     assert_eq!(first.cluster.metric(1, "ballast_standbys_behind"), 1);
 }
 
+#[test]
+fn a_promoted_volumes_schedule_deletes_no_backup_of_the_other_cluster() {
+    let (mut first, mut second, db) = set_up("standby-retention", false);
+    let back_up = |site: &Site, keep: &str, count| {
+        let when = "--cron @yearly --to offsite --volume db";
+        ctl(&site.cluster, &format!("schedule create yearly {when} --keep {keep}"));
+        for _ in 0..count {
+            ctl(&site.cluster, "schedule run yearly");
+            site.until_idle();
+        }
+    };
+    let kept = |site: &Site| {
+        let mut all = json(&site.cluster, "backup list")["backups"].as_array().unwrap().clone();
+        all.retain(|backup| backup["state"] == "stored");
+        Vec::from_iter(all.iter().map(|backup| backup["number"].as_u64().unwrap()))
+    };
+    back_up(&first, "last=9", 2);
+    switch(&mut first, &mut second, &db);
+    back_up(&second, "last=1", 2);
+    assert_eq!(kept(&second), [1, 2, 3, 4, 6]);
+    ends(&mut second.shell, "ballastctl backup delete offsite/db@foreign", 0, "Freed ");
+    assert_eq!(kept(&second), [1, 4, 6]);
+}
+
 mod long {
     use super::*;
 

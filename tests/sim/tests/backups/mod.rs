@@ -7,6 +7,7 @@ mod schedules;
 mod site;
 mod standbys;
 mod store;
+mod trouble;
 
 use std::time::Duration;
 
@@ -72,7 +73,8 @@ async fn two_backups(scene: Scene) {
     scene.world.sleep_ms(25_000).await;
     assert_eq!(site.bucket.requests.get(), before, "an idle worker asks nothing of the store");
     site.back_up(&scene).await;
-    assert!(site.bucket.requests.get() - before <= 12, "{}", site.bucket.requests.get() - before);
+    // Seven of the requests put the label and the key again.
+    assert!(site.bucket.requests.get() - before <= 19, "{}", site.bucket.requests.get() - before);
 }
 
 #[test]

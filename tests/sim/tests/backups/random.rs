@@ -25,19 +25,21 @@ async fn some_changes(host: &ScriptHost, nodes: &[NodeId], random: &Rng) {
 
 pub async fn some_trouble(scene: &Scene, site: &Site, random: &Rng) {
     let (node, worker) = (*random.pick(&scene.nodes()), random.below(2) as u32);
-    match random.below(8) {
+    match random.below(9) {
         0 => site.worker(worker).crash(Crash::Kill),
         1 if site.worker(worker).is_running() => site.worker(worker).stop(),
         2 | 3 => scene.machine(node).crash(Crash::PowerLoss),
         4 => scene.set_isolated(node, true),
         5 => site.bucket.failures.set(200_000),
         6 => site.losses.set(200_000),
+        7 => site.bucket.hangs.set(true),
         _ => site.bucket.put_ms.set(9_000),
     }
     scene.world.sleep_ms(*random.pick(&[20, 300, 3_000, 35_000])).await;
     scene.heal();
     (0..2).for_each(|worker| site.start(worker));
     site.bucket.failures.set(0);
+    site.bucket.hangs.set(false);
     site.bucket.put_ms.set(100);
     site.losses.set(0);
     scene.until("all serve", || scene.nodes().iter().all(|id| scene.is_ready(*id))).await;

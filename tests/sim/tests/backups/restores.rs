@@ -111,8 +111,9 @@ pub async fn recover(scene: &Scene, lost: &[NodeId]) {
 
 #[test]
 fn a_recovery_of_the_cluster_ends_a_restore_as_its_volume_says() {
-    for has_ended in [false, true] {
-        play(0, sizes(), None, async |scene| {
+    let in_doubt = &std::cell::Cell::new(0);
+    for (seed, has_ended) in [(0, false), (0, true), (1, true), (2, true), (3, true)] {
+        play(seed, sizes(), None, async |scene| {
             let (site, restore) = half_way(&scene, async || {}).await;
             let right = head(&scene).await;
             if has_ended {
@@ -123,9 +124,15 @@ fn a_recovery_of_the_cluster_ends_a_restore_as_its_volume_says() {
                 let member = scene.node(N1).volume_group(group).unwrap();
                 scene.until("it is filled", || member.state().is_restored()).await;
                 site.worker(1).crash(Crash::Kill);
+                // Node 1 may have applied the entry before its own flush has ended.
+                scene.nodes().into_iter().for_each(|id| scene.set_isolated(id, true));
+                scene.world.sleep_ms(200).await;
             }
+            scene.nodes().into_iter().for_each(|id| scene.machine(id).crash(Crash::Kill));
+            scene.nodes().into_iter().for_each(|id| scene.set_isolated(id, false));
             recover(&scene, &[NodeId(2), NodeId(3)]).await;
             let done = ended(&scene, restore).await;
+            in_doubt.update(|count| count + u32::from(has_ended && done.is_in_doubt()));
             assert_eq!(outcome(&done) == Outcome::Done, has_ended, "{done:?}");
             match has_ended {
                 true => assert!(image(&scene, N1, "again").await == right),
@@ -133,6 +140,7 @@ fn a_recovery_of_the_cluster_ends_a_restore_as_its_volume_says() {
             }
         });
     }
+    assert!(in_doubt.get() > 0, "the cluster group has always heard of the end");
 }
 
 /// Replaces the pools of `lost`, and recovers their volume from `left`, which is down.

@@ -24,7 +24,7 @@ const HOUR_MS: u64 = 3_600_000;
 const START_MS: u64 = 500_000 * HOUR_MS;
 
 /// Sets all clocks to a minute after so many hours.
-async fn at_hour(scene: &Scene, site: &Site, hour: u64) {
+pub async fn at_hour(scene: &Scene, site: &Site, hour: u64) {
     let start_ms = START_MS + hour * HOUR_MS + 60_000 - scene.world.now_ms();
     scene.nodes().into_iter().for_each(|id| scene.machine(id).set_wall_start(start_ms));
     site.bucket.wall_start_ms.set(start_ms);
@@ -174,7 +174,7 @@ fn a_large_series_is_searched_only_for_packs_that_an_expiring_backup_does_withou
         run(2).await;
         let shared = site.bucket.names("/packs/").remove(0);
         let bytes = site.bucket.objects.borrow_mut().remove(&shared).unwrap();
-        assert!(run(3).await <= 12);
+        assert!(run(3).await <= 19, "seven of them put the label and the key again");
         assert_eq!(site.states().await[2], (3, State::Stored), "all packs were listed");
         site.bucket.objects.borrow_mut().insert(shared, bytes);
 
@@ -333,6 +333,13 @@ fn a_group_that_has_lost_a_backup_displaces_no_whole_one() {
             run(hour).await;
         }
         assert_eq!([kept(0).await, kept(1).await], [[4, 5, 6]; 2]);
+
+        // Without the other volume's catalog, nobody can tell which groups are whole.
+        let other = state(&scene).volume_by_name(&volume_name(1)).unwrap().id;
+        site.bucket.archived.borrow_mut().extend(site.bucket.names(&format!("{other}/catalogs")));
+        at_hour(&scene, &site, 7).await;
+        scene.until("one is backed up", || state(&scene).backups().open().count() == 1).await;
+        assert_eq!(kept(0).await, [4, 5, 6, 7]);
     });
 }
 

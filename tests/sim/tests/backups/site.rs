@@ -116,8 +116,8 @@ impl Site {
         let (machine, site) = (self.worker(number), Rc::new(self.clone()));
         machine.resume();
         if !machine.is_running() {
-            let places = [(REPOSITORY.to_owned(), site.clone() as Rc<dyn Place>)].into();
-            let worker = Worker::new(format!("worker-{number}"), site.clone(), site, places);
+            let place = (REPOSITORY.to_owned(), site.clone() as Rc<dyn Place>);
+            let worker = Worker::new(format!("worker-{number}"), site.clone(), site, place);
             machine.start(async move |_| _ = join(worker.listen(), worker.work(pending())).await);
         }
     }
@@ -399,7 +399,9 @@ impl Place for Site {
         self.repository().map(|it| it.map_err(|error| error.to_string())).boxed_local()
     }
 
-    fn tidy(&self, _: SeriesId, _: Generation) {}
+    fn tidy(&self, _: SeriesId, _: Generation) -> LocalBoxFuture<'_, ()> {
+        async {}.boxed_local()
+    }
 
     fn delay(&self, _: u64) -> Duration {
         Duration::ZERO

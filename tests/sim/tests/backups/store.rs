@@ -24,6 +24,11 @@ pub struct Bucket {
     pub get_ms: Cell<u64>,
     /// Of a million requests, so many fail. Half of those take effect.
     pub failures: Cell<u64>,
+    /// No answer arrives while this is set.
+    pub hangs: Rc<Cell<bool>>,
+    pub archived: Rc<RefCell<BTreeSet<String>>>,
+    /// The objects for which all requests fail.
+    pub failing: RefCell<BTreeSet<String>>,
     pub requests: Cell<u64>,
     /// What workers' clocks show at the start of the run.
     pub wall_start_ms: Cell<u64>,
@@ -31,11 +36,23 @@ pub struct Bucket {
 
 impl Bucket {
     pub fn new(world: &World) -> Rc<Self> {
-        let (objects, failures, requests) = Default::default();
+        let (objects, failures, hangs, archived, failing, requests) = Default::default();
         let (put_ms, get_ms, wall_start_ms) =
             (Cell::new(5), Cell::new(5), Cell::new(1_800_000_000_000));
         let (world, random) = (world.clone(), world.rng("bucket", 0));
-        Rc::new(Self { world, random, objects, put_ms, get_ms, failures, requests, wall_start_ms })
+        Rc::new(Self {
+            world,
+            random,
+            objects,
+            put_ms,
+            get_ms,
+            failures,
+            hangs,
+            archived,
+            failing,
+            requests,
+            wall_start_ms,
+        })
     }
 
     pub fn names(&self, part: &str) -> Vec<String> {
@@ -53,22 +70,33 @@ impl Bucket {
             StoreError { action, name: name.to_owned(), problem: "the store is away".to_owned() };
         let (fails, has_effect) =
             (self.random.chance(self.failures.get()), self.random.chance(500_000));
+        let fails = fails || self.failing.borrow().contains(name);
         let most_ms = if action == "put" { self.put_ms.get() } else { self.get_ms.get() };
         let (objects, (tell, told)) = (self.objects.clone(), oneshot::channel());
         self.world.after_ms(self.random.between(most_ms / 2, most_ms), move |_| {
             let result = (!fails || has_effect).then(|| work(&mut objects.borrow_mut()));
             _ = tell.send(result.filter(|_| !fails));
         });
-        told.map(|it| it.ok().flatten().ok_or(error)).boxed_local()
+        let (world, hangs) = (self.world.clone(), self.hangs.clone());
+        let answer = async move {
+            let answer = told.await;
+            while hangs.get() {
+                world.sleep_ms(500).await;
+            }
+            answer.ok().flatten().ok_or(error)
+        };
+        answer.boxed_local()
     }
 
     fn below(&self, folder: &str) -> Pending<Vec<Listed>> {
         let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
+        let archived = self.archived.clone();
         self.ask("list", folder, move |objects| {
             let one = |(name, bytes): (&String, &Bytes)| {
                 Some(Listed {
                     name: name.strip_prefix(&prefix)?.to_owned(),
                     bytes: bytes.len() as u64,
+                    is_archived: archived.borrow().contains(name),
                 })
             };
             objects.iter().filter_map(one).collect()
@@ -83,9 +111,12 @@ impl Store for Bucket {
     }
 
     fn get(&self, name: &str, range: Range<u64>) -> Pending<Part> {
-        let own = name.to_owned();
+        let (own, archived) = (name.to_owned(), self.archived.clone());
         self.ask("get", name, move |objects| {
             let bytes = objects.get(&own).ok_or(Problem::Missing)?;
+            if archived.borrow().contains(&own) {
+                return Err(Problem::Archived);
+            }
             let [start, end] = [range.start, range.end].map(|it| bytes.len().min(it as usize));
             Ok(bytes.slice(start..end))
         })

@@ -42,9 +42,11 @@ impl Findings {
     }
 
     fn text(&self) -> String {
+        let is_withheld = self.damage.iter().any(|damage| damage.problem.is_withheld());
+        let word = if is_withheld { "unreadable" } else { "lost" };
         let row = |(name, number, lost): &(String, u32, u64)| match lost {
             0 => [format!("{name}@{number}"), "whole".to_owned()],
-            _ => [format!("{name}@{number}"), format!("{} lost", show_size(*lost))],
+            _ => [format!("{name}@{number}"), format!("{} {word}", show_size(*lost))],
         };
         let mut text = table(["BACKUP", "FOUND"], &Vec::from_iter(self.backups.iter().map(row)));
         text.extend(self.damage.iter().map(|damage| format!("damage: {damage}\n")));
@@ -69,7 +71,7 @@ impl Findings {
 pub async fn verify(session: &Session, asked: &Verify) -> Result<Outcome, Failure> {
     let (repository, selector) = (&session.repository, asked.backup.as_ref());
     let mut findings = Findings { damage: repository.check().await?, ..Findings::default() };
-    for series in session.series(selector.map(|selector| selector.name.as_str())).await? {
+    let add = async |series| {
         let newest = session.newest(series).await?;
         let one = selector.filter(|selector| !matches!(selector.which, None | Some(Which::All)));
         let only = one
@@ -78,7 +80,9 @@ pub async fn verify(session: &Session, asked: &Verify) -> Result<Outcome, Failur
             .map(|backup| backup.number);
         let report = ballast_repository::verify(repository, series, &newest, only).await?;
         findings.add(series, &newest.catalog, only, &report);
-    }
+        Ok(())
+    };
+    let failure = session.for_each_series(selector.map(|selector| &*selector.name), add).await?;
     print(&match asked.output {
         Format::Json => format!("{:#}", findings.json()),
         Format::Table => findings.text(),
@@ -86,7 +90,7 @@ pub async fn verify(session: &Session, asked: &Verify) -> Result<Outcome, Failur
     if findings.outcome() == Outcome::Damaged {
         warn("for the next steps, see docs/guide/backups.md#troubleshooting");
     }
-    Ok(findings.outcome())
+    failure.map_or(Ok(findings.outcome()), Err)
 }
 
 pub async fn repair(session: &Session, asked: &Repair) -> Result<Outcome, Failure> {
@@ -102,7 +106,7 @@ pub async fn repair(session: &Session, asked: &Repair) -> Result<Outcome, Failur
              with that key's file",
         );
     }
-    for series in session.series(asked.name.as_deref()).await? {
+    let add = async |series| {
         let newest = match asked.discard {
             true => repository.newest_catalog(series).await?,
             false => session.newest(series).await?,
@@ -110,12 +114,17 @@ pub async fn repair(session: &Session, asked: &Repair) -> Result<Outcome, Failur
         let mut report = ballast_repository::verify(repository, series, &newest, None).await?;
         if newest.lost().is_none() || asked.discard {
             mend(session, series, &newest, &report).await?;
-            report.damage.retain(|damage| !damage.name.starts_with(&series.catalogs()));
+            let is_mended = |damage: &Damage| {
+                damage.name.starts_with(&series.catalogs()) && !damage.problem.is_withheld()
+            };
+            report.damage.retain(|damage| !is_mended(damage));
         }
         findings.add(series, &newest.catalog, None, &report);
-    }
+        Ok(())
+    };
+    let failure = session.for_each_series(asked.name.as_deref(), add).await?;
     print(&findings.text())?;
-    Ok(findings.outcome())
+    failure.map_or(Ok(findings.outcome()), Err)
 }
 
 /// Writes a catalog that says what was found, unless all is well.
@@ -126,7 +135,7 @@ async fn mend(
     report: &Report,
 ) -> Result<(), Failure> {
     let marked = newest.catalog.packs.iter().filter(|pack| pack.is_damaged).map(|pack| pack.id);
-    let put_back: BTreeSet<_> = marked.filter(|id| !report.packs.contains(id)).collect();
+    let put_back: BTreeSet<_> = marked.filter(|id| !report.packs.contains_key(id)).collect();
     if report.damage.is_empty() && put_back.is_empty() {
         return Ok(());
     }

@@ -9,18 +9,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ballast_repository::{
-    Generation, Listed, Part, Pending, Problem, Repository, SeriesId, Store, StoreError,
+    Generation, Listed, ObjectId, Part, Pending, Problem, Repository, SeriesId, Store, StoreError,
 };
 use bytes::Bytes;
 use futures_util::stream::{self, LocalBoxStream};
-use futures_util::{FutureExt, StreamExt, TryFutureExt, future};
+use futures_util::{StreamExt, TryFutureExt};
 use nix::errno::Errno;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Key;
 use object_store::{ObjectStore, ObjectStoreExt};
 
 use crate::output::Failure;
-use crate::requests::{causes, failed, spawn, warn_if_slow};
+use crate::requests::{blocking, causes, spawn, warn_if_slow};
 
 /// A delete writes two catalogs before it frees anything, so this file keeps room for them.
 const RESERVE: &str = "reserve";
@@ -68,7 +68,11 @@ impl Folder {
             let entry = entry?;
             let bytes = fs::metadata(entry.path()).map_or(0, |found| found.len());
             let name = entry.file_name().to_string_lossy().into_owned();
-            listed.extend((name != "lost+found").then_some(Listed { name, bytes }));
+            listed.extend((name != "lost+found").then_some(Listed {
+                name,
+                bytes,
+                is_archived: false,
+            }));
         }
         Ok(listed)
     }
@@ -87,18 +91,35 @@ impl Folder {
             Some(Errno::ENOENT | Errno::EISDIR) => Ok(Err(Problem::Missing)),
             // The disk has failed, or the file system has found the file damaged.
             Some(Errno::EIO | Errno::EBADMSG | Errno::EUCLEAN) => Ok(Err(Problem::Unreadable)),
+            Some(Errno::EACCES | Errno::EPERM) if self.can_read_besides(name) => {
+                Ok(Err(Problem::Refused(error.to_string())))
+            }
             _ => Err(error),
         })
     }
 
+    /// Whether a refusal concerns only that file, and not the whole directory.
+    fn can_read_besides(&self, name: &str) -> bool {
+        match name {
+            Repository::LABEL => self.0.join(name).metadata().is_ok(),
+            _ => File::open(self.0.join(Repository::LABEL)).is_ok(),
+        }
+    }
+
     /// Removes the files that writers below this generation were putting.
-    pub fn remove_drafts(&self, series: SeriesId, below: Generation) {
+    pub async fn tidy(&self, series: SeriesId, below: Generation) {
+        let folder = self.clone();
+        blocking(move || folder.remove_drafts(series, below)).await;
+    }
+
+    fn remove_drafts(&self, series: SeriesId, below: Generation) {
         let folders =
             [series.packs(), series.catalogs()].map(|folder| fs::read_dir(self.0.join(folder)));
         for file in folders.into_iter().flatten().flatten().flatten() {
             let name = file.file_name().to_string_lossy().into_owned();
             let draft = name.split_once('#').filter(|(_, count)| count.parse::<u32>().is_ok());
-            if draft.is_some_and(|(object, _)| object < below.to_string().as_str()) {
+            let object = draft.and_then(|(object, _)| ObjectId::parse(object));
+            if object.is_some_and(|object| object.generation() < below) {
                 // It only takes space, and the next writer tries again.
                 let _ = fs::remove_file(file.path());
             }
@@ -106,7 +127,7 @@ impl Folder {
     }
 
     /// As much of it as fits. Where that fails, backups go on without one.
-    pub fn keep_reserve(&self) {
+    fn keep_reserve(&self) {
         let open =
             || File::options().write(true).create(true).truncate(false).open(self.0.join(RESERVE));
         if let Some(Ok(file)) = self.has_label().then(open) {
@@ -115,9 +136,15 @@ impl Folder {
         }
     }
 
-    pub fn use_reserve(&self) {
-        // There may be none.
-        let _ = fs::remove_file(self.0.join(RESERVE));
+    /// Allocates the reserve, or gives it up so that a catalog can be written in a full directory.
+    pub async fn set_reserve(&self, is_kept: bool) {
+        let folder = self.clone();
+        blocking(move || match is_kept {
+            true => folder.keep_reserve(),
+            // There may be none.
+            false => drop(fs::remove_file(folder.0.join(RESERVE))),
+        })
+        .await;
     }
 }
 
@@ -143,14 +170,16 @@ impl FolderStore {
         name: &str,
         request: impl Future<Output = object_store::Result<()>> + Send + 'static,
     ) -> Pending<()> {
-        // Without this, a put would begin a new tree on the bare mount point.
-        if name.starts_with("series/") && !self.folder.has_label() {
-            let problem = "the file `repository` is missing. Check that the directory is \
-                           mounted, and if it is, run `ballast-backup repair`";
-            let (name, problem) = (name.to_owned(), problem.to_owned());
-            return future::err(StoreError { action, name, problem }).boxed_local();
-        }
-        spawn(action, name, request.map_err(with_remedy))
+        let (folder, needs_label) = (self.folder.clone(), name.starts_with("series/"));
+        spawn(action, name, async move {
+            // Without this, a put would begin a new tree on the bare mount point.
+            if needs_label && !blocking(move || folder.has_label()).await {
+                return Err("the file `repository` is missing. Check that the directory is \
+                            mounted, and if it is, run `ballast-backup repair`"
+                    .to_owned());
+            }
+            request.await.map_err(with_remedy)
+        })
     }
 }
 
@@ -164,13 +193,12 @@ impl Store for FolderStore {
 
     fn get(&self, name: &str, range: Range<u64>) -> Pending<Part> {
         let (folder, own) = (self.folder.clone(), name.to_owned());
-        let read = tokio::task::spawn_blocking(move || folder.read(&own, range));
-        spawn("read", name, warn_if_slow(read.map(|joined| joined?)))
+        spawn("read", name, warn_if_slow(blocking(move || folder.read(&own, range))))
     }
 
     fn list(&self, folder: &str) -> LocalBoxStream<'static, Result<Listed, StoreError>> {
-        let listed = self.folder.list(folder).map_err(failed("list the directory", folder));
-        future::ready(listed)
+        let (top, own) = (self.folder.clone(), folder.to_owned());
+        spawn("list the directory", folder, blocking(move || top.list(&own)))
             .map_ok(|all| stream::iter(all).map(Ok))
             .try_flatten_stream()
             .boxed_local()

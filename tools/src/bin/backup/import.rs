@@ -68,7 +68,7 @@ pub async fn run(session: &Session, asked: &Import) -> Result<Outcome, Failure> 
     }
     let damaged = source.last.take().map_or_default(|(reader, _)| reader.damaged().clone());
     drop(source);
-    writer.mark_damaged(&damaged.keys().copied().collect());
+    writer.mark_damaged(&damaged);
     let catalog = session.finish(writer).await?.catalog;
     print(&match asked.output {
         Format::Json => format!("{:#}", list::record(series, &catalog, &backup, State::Stored)),

@@ -51,20 +51,19 @@ pub async fn init(place: &Place) -> Result<Outcome, Failure> {
     if let Location::Folder(folder) = place.location()? {
         Folder(folder.clone()).make().map_err(Failure::at(&folder))?;
     }
-    let objects = Objects::at(place)?;
+    let objects = Objects::at(place).await?;
     Repository::check_empty(&*objects.store).await?;
     objects.check_bucket().await?;
+    objects.check_new_objects().await?;
     let (key, done) = read_or_make(&place.key_file, &objects)?;
     let id = Repository::create(objects.store.clone(), Rc::new(Machine), key).await?.id();
     print(&format!("Created the repository {id} at {}.\n{done}\n{KEEP_IT}", place.url))?;
-    if objects.keeps_versions() {
+    if objects.store.keeps_versions() {
         print(
             "The bucket keeps versions. To free the space of deleted backups, add a lifecycle \
              rule that removes noncurrent versions.",
         )?;
     }
-    // Without the permission to read the bucket's rules, only an object shows that it will expire.
-    objects.check_bucket().await?;
     Ok(Outcome::Whole)
 }
 

@@ -13,8 +13,7 @@ use crate::session::Session;
 
 pub async fn run(session: &Session, asked: &List) -> Result<Outcome, Failure> {
     let (mut outcome, mut all, mut names) = (Outcome::Whole, Vec::new(), Vec::new());
-    for series in session.series(asked.name.as_ref().map(|selector| selector.name.as_str())).await?
-    {
+    let add = async |series| {
         let newest = session.newest(series).await?;
         outcome = outcome.max(Outcome::damaged_if(newest.lost().is_some()));
         let catalog = newest.catalog;
@@ -38,7 +37,10 @@ pub async fn run(session: &Session, asked: &List) -> Result<Outcome, Failure> {
                  that data, but restarts a running backup, so check `ballastctl job list` first."
             ));
         }
-    }
+        Ok(())
+    };
+    let name = asked.name.as_ref().map(|selector| selector.name.as_str());
+    let failure = session.for_each_series(name, add).await?;
     all.sort_by(|one, other| one.0.cmp(&other.0));
     // The first column must name the backup.
     for (name, row, record) in all.iter_mut() {
@@ -56,7 +58,7 @@ pub async fn run(session: &Session, asked: &List) -> Result<Outcome, Failure> {
         Format::Json => format!("{:#}", json!({ "backups": records })),
         Format::Table => table(["BACKUP", "TIME", "SIZE", "ADDED", "STATE"], &rows),
     })?;
-    Ok(outcome)
+    failure.map_or(Ok(outcome), Err)
 }
 
 pub fn record(series: SeriesId, catalog: &Catalog, backup: &Backup, state: State) -> Value {

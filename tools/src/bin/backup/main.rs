@@ -36,10 +36,7 @@ fn main() -> ExitCode {
     ballast_env::linux::keep_memory();
     let cli = Cli::parse();
     // Requests go on there while this thread compresses, or waits for an image.
-    let threads = if matches!(cli.command, Command::Run(_)) { 2 } else { 1 };
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build();
-    let runtime = runtime.expect("the process can start a thread");
+    let runtime = requests::runtime(1);
     let ended = match &cli.command {
         Command::Run(asked) => run::run(&runtime, &cli.place, asked),
         Command::Init => at_place(&runtime, &cli, keys::init),
@@ -95,7 +92,7 @@ async fn run(place: &Place, command: &Use) -> Result<Outcome, Failure> {
     };
     // Also after a failure, which may have come after the reserve was given up.
     if let Some(folder) = session.objects.folder.as_ref().filter(|_| !command.only_reads()) {
-        folder.keep_reserve();
+        folder.set_reserve(true).await;
     }
     ended
 }

@@ -32,6 +32,9 @@ const GIVE_WAY_DEFAULT: Duration = Duration::from_hours(1);
 /// How long a command retries a request, unless told otherwise. It outlasts a server's restart.
 const RETRY_DEFAULT: Duration = Duration::from_mins(3);
 
+/// The same for a worker. The job then reports the problem, frees its slot, and is itself retried.
+const WORKER_RETRY_DEFAULT: Duration = Duration::from_secs(10);
+
 /// The lowest rate, in bytes a second. At less, one read would take half a minute.
 const RATE_MIN: u64 = 64 << 10;
 
@@ -39,7 +42,7 @@ const RATE_MIN: u64 = 64 << 10;
 const LOCK_DAYS_MAX: u64 = 3_650;
 
 /// A repository, and what it takes to reach and open it.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Place {
     pub url: String,
@@ -51,7 +54,10 @@ pub struct Place {
     pub ca_file: Option<PathBuf>,
     /// For how long a failing request to S3 is retried, or "off".
     #[serde(default, deserialize_with = "as_written")]
-    pub retry: Option<String>,
+    retry: Option<String>,
+    /// Whether a worker uses the repository, and no command.
+    #[serde(skip)]
+    pub is_for_worker: bool,
     #[serde(default)]
     pub read_only: bool,
     /// For how long nobody can destroy a new backup.
@@ -216,10 +222,20 @@ impl Place {
         Ok(time.unwrap_or(GIVE_WAY_DEFAULT))
     }
 
-    pub fn retry(&self) -> Result<Duration, Failure> {
+    fn retry_or(&self, default: Duration) -> Result<Duration, Failure> {
         let time =
             setting("retry", self.retry.as_deref(), r#"such as "3m", or "off""#, time_or_off)?;
-        Ok(time.unwrap_or(RETRY_DEFAULT))
+        Ok(time.unwrap_or(default))
+    }
+
+    /// How long a failing request is retried.
+    pub fn retry(&self) -> Result<Duration, Failure> {
+        self.retry_or(if self.is_for_worker { WORKER_RETRY_DEFAULT } else { RETRY_DEFAULT })
+    }
+
+    /// How long the server may fail for one object alone before the object counts as refused.
+    pub fn object_retry(&self) -> Result<Duration, Failure> {
+        self.retry_or(RETRY_DEFAULT)
     }
 
     pub fn is_read_only(&self) -> bool {

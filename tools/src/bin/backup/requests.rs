@@ -9,11 +9,22 @@ use std::time::Duration;
 
 use ballast_repository::{Pending, StoreError};
 use futures_util::FutureExt;
+use tokio::runtime::{Builder, Runtime};
 
 use crate::output::warn;
 
 /// After so long, the user is told what a read waits for.
 const SLOW: Duration = Duration::from_secs(15);
+
+/// Threads that wait for one repository's file system. A mount that hangs takes them all.
+const BLOCKING_THREADS_MAX: usize = 64;
+
+/// A runtime for the requests to one repository.
+pub fn runtime(threads: usize) -> Runtime {
+    let mut builder = Builder::new_multi_thread();
+    builder.worker_threads(threads).max_blocking_threads(BLOCKING_THREADS_MAX).enable_all();
+    builder.build().expect("the process can start a thread")
+}
 
 pub fn spawn<T: Send + 'static, E: Display + Send + 'static>(
     action: &'static str,
@@ -24,6 +35,11 @@ pub fn spawn<T: Send + 'static, E: Display + Send + 'static>(
     tokio::spawn(request)
         .map(move |joined| joined.expect("no request panics").map_err(failed))
         .boxed_local()
+}
+
+/// Runs a call to a file system on a thread of its own, because a mount may hang.
+pub async fn blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
+    tokio::task::spawn_blocking(call).await.expect("no request panics")
 }
 
 /// For `map_err`.

@@ -1,7 +1,8 @@
-//! `run`: the worker. Each job has a thread, and one more listens. gRPC and the stores' requests go
-//! on in the runtime's own threads meanwhile.
+//! `run`: the worker. Each repository has a thread for each job, one more that listens, and a
+//! runtime in which gRPC and the store's requests go on meanwhile. Repositories share none of them.
 
 use std::collections::BTreeMap;
+use std::mem::ManuallyDrop;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -15,10 +16,10 @@ use ballast_secure::Certificates;
 use ballast_secure::limits::REREAD_SECONDS;
 use ballast_tools::table::printable;
 use ballast_tools::time::{now_ms, show_time};
-use ballast_worker::limits::JOBS_MAX;
+use ballast_worker::limits::jobs_max;
 use ballast_worker::{CallError, Link, Purpose, Settings, Worker};
 use futures_util::FutureExt;
-use futures_util::future::{LocalBoxFuture, select};
+use futures_util::future::{LocalBoxFuture, OptionFuture, select};
 use nix::sys::signal::Signal;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
@@ -29,14 +30,14 @@ use crate::cli::{PlaceOptions, Run};
 use crate::folder::Folder;
 use crate::output::{Failure, Outcome, say};
 use crate::place::{Location, Place};
+use crate::requests;
 use crate::session::Session;
 
 /// Longest that the jobs may take to be given back.
 const STOP_MAX: Duration = Duration::from_secs(5);
 
-/// How long a worker retries a request, unless the file says otherwise. After that the job reports
-/// the problem, frees its slot, and is itself retried.
-const RETRY_DEFAULT: &str = "10s";
+/// Threads of a repository's runtime: one for gRPC, and one for the store.
+const REQUEST_THREADS: usize = 2;
 
 /// Characters of a worker's name, as of a host's.
 const NAME_CHARS_MAX: usize = 63;
@@ -60,7 +61,6 @@ pub fn run(runtime: &Runtime, options: &PlaceOptions, asked: &Run) -> Result<Out
         Err(_) => Err(BackupError::RepositoryNameInvalid(name).to_string().into()),
     };
     let places: BTreeMap<_, _> = places.into_iter().map(defined).collect::<Result<_, Failure>>()?;
-    let _inside = runtime.enter();
     let own = asked
         .tls_dir
         .as_deref()
@@ -70,38 +70,39 @@ pub fn run(runtime: &Runtime, options: &PlaceOptions, asked: &Run) -> Result<Out
     if let Some(own) = own.clone() {
         std::thread::spawn(move || follow_renewals(&own));
     }
-    let client = Client::with_certificates(&asked.cluster, own)
-        .map_err(|error| format!("{error} (--cluster)"))?;
-    let catch =
-        |kind| signal(kind).map_err(|error| format!("cannot install signal handlers: {error}"));
+    let catch = |kind| {
+        let _inside = runtime.enter();
+        signal(kind).map_err(|error| format!("cannot install signal handlers: {error}"))
+    };
     let (mut terminate, mut interrupt) =
         (catch(SignalKind::terminate())?, catch(SignalKind::interrupt())?);
-    let (name, (stop, stopped)) = (name(asked)?, watch::channel(false));
-    for slot in 0..=JOBS_MAX {
-        let (name, client, places) = (name.clone(), client.clone(), places.clone());
-        let (handle, mut stopped) = (runtime.handle().clone(), stopped.clone());
-        std::thread::spawn(move || {
-            let places = places
-                .into_iter()
-                .map(|(name, place)| (name, Rc::new(place) as Rc<dyn ballast_worker::Place>));
-            let worker = Worker::new(
-                name,
-                Rc::new(Nodes(client)),
-                Rc::new(Clock(Instant::now())),
-                places.collect(),
-            );
-            let stop = stopped.wait_for(|stop| *stop).map(drop);
-            match slot {
-                0 => drop(handle.block_on(select(Box::pin(worker.listen()), Box::pin(stop)))),
-                _ => handle.block_on(worker.work(stop)),
-            }
-        });
+    let (name, (stop, stopped), jobs) =
+        (name(asked)?, watch::channel(false), jobs_max(places.len()));
+    for place in places {
+        // The process ends without waiting for the requests in there.
+        let requests = ManuallyDrop::new(requests::runtime(REQUEST_THREADS));
+        let _inside = requests.enter();
+        let client = Client::with_certificates(&asked.cluster, own.clone())
+            .map_err(|error| format!("{error} (--cluster)"))?;
+        for slot in 0..=jobs {
+            let (name, client, (repository, place)) = (name.clone(), client.clone(), place.clone());
+            let (handle, mut stopped) = (requests.handle().clone(), stopped.clone());
+            std::thread::spawn(move || {
+                let (link, clock) = (Rc::new(Nodes(client)), Rc::new(Clock(Instant::now())));
+                let worker = Worker::new(name, link, clock, (repository, Rc::new(place)));
+                let stop = stopped.wait_for(|stop| *stop).map(drop);
+                match slot {
+                    0 => drop(handle.block_on(select(Box::pin(worker.listen()), Box::pin(stop)))),
+                    _ => handle.block_on(worker.work(stop)),
+                }
+            });
+        }
     }
     drop(stopped);
     runtime.block_on(async {
         select(Box::pin(terminate.recv()), Box::pin(interrupt.recv())).await;
         stop.send_replace(true);
-        // A thread may hang in a file system. Its job goes to another worker all the same.
+        // The cluster may not answer. The jobs go to another worker all the same.
         let _late = tokio::time::timeout(STOP_MAX, stop.closed()).await;
     });
     Ok(Outcome::Whole)
@@ -200,7 +201,7 @@ struct Defined {
 
 impl Defined {
     fn of(mut place: Place) -> Result<Self, Failure> {
-        place.retry.get_or_insert_with(|| RETRY_DEFAULT.to_owned());
+        place.is_for_worker = true;
         place.retry()?;
         let folder = match place.location()? {
             Location::Folder(path) => Some(Folder(path)),
@@ -226,21 +227,22 @@ impl ballast_worker::Place for Defined {
         let opened = async move {
             let words = |failure: Failure| failure.at_url(&self.place.url).to_string();
             let session = Session::open(&self.place).await.map_err(words)?;
-            if purpose == Purpose::Add {
-                session.objects.check_bucket().await.map_err(words)?;
+            match purpose {
+                Purpose::Add => session.objects.check_bucket().await.map_err(words)?,
+                Purpose::Check => session.objects.check_rules().await.map_err(words)?,
+                Purpose::Read | Purpose::Change => {}
             }
-            match (&self.folder, purpose) {
-                (Some(folder), Purpose::Add) => folder.keep_reserve(),
-                (Some(folder), Purpose::Change) => folder.use_reserve(),
-                _ => {}
+            if let Some(folder) = self.folder.as_ref().filter(|_| purpose != Purpose::Read) {
+                folder.set_reserve(purpose == Purpose::Add).await;
             }
             Ok(session.repository)
         };
         opened.boxed_local()
     }
 
-    fn tidy(&self, series: SeriesId, claimed: Generation) {
-        self.folder.iter().for_each(|folder| folder.remove_drafts(series, claimed));
+    fn tidy(&self, series: SeriesId, claimed: Generation) -> LocalBoxFuture<'_, ()> {
+        let tidied = self.folder.as_ref().map(|folder| folder.tidy(series, claimed));
+        OptionFuture::from(tidied).map(drop).boxed_local()
     }
 
     fn delay(&self, bytes: u64) -> Duration {

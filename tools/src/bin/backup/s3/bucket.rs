@@ -19,7 +19,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::error::{Coded, Kind, Result, Retries, S3Error};
-use super::lifecycle::Lifecycle;
+use super::lifecycle::{Lifecycle, is_archive_class};
 
 const XMLNS: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
@@ -52,6 +52,8 @@ pub struct Stored {
     pub key: String,
     pub version_id: String,
     pub size: u64,
+    #[serde(default)]
+    pub storage_class: String,
     last_modified: Timestamp,
 }
 
@@ -98,6 +100,8 @@ struct Page {
 struct Current {
     key: String,
     size: u64,
+    #[serde(default)]
+    storage_class: String,
 }
 
 #[derive(Deserialize)]
@@ -147,24 +151,32 @@ pub enum Locking {
 }
 
 impl Bucket {
-    /// No rules if the request is refused: the bucket has none, the server knows no rules, or the
-    /// credentials lack the permission.
-    pub async fn lifecycle(&self) -> Result<Lifecycle> {
+    /// `None` if the server knows no rules, or the credentials lack the permission.
+    pub async fn lifecycle(&self) -> Result<Option<Lifecycle>> {
         match self.read(&format!("{}?lifecycle=", self.url)).await {
-            Err(error) if !error.may_pass() => Ok(Lifecycle::default()),
-            rules => rules,
+            Err(error) if error.code.as_deref() == Some("NoSuchLifecycleConfiguration") => {
+                Ok(Some(Lifecycle::default()))
+            }
+            Err(error) if !error.may_pass() => Ok(None),
+            rules => rules.map(Some),
         }
     }
 
-    /// The header `x-amz-expiration` of a small object, if the object exists and has one.
+    /// The header `x-amz-expiration` of a small object, if the object can be read and has one.
     pub async fn expiration(&self, name: &str) -> Result<Option<String>> {
         let url = self.url_of(name);
         let answer = match self.retries.run(|| self.send_once(Method::GET, &url, None)).await {
-            Err(error) if error.kind == Kind::Missing => return Ok(None),
+            Err(error) if !error.may_pass() || error.kind == Kind::Failed => return Ok(None),
             answer => answer?,
         };
         let header = answer.headers().get("x-amz-expiration");
         Ok(header.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()))
+    }
+
+    /// Whether the server answers a read of a small object, with the object or with its absence.
+    pub async fn answers_for(&self, name: &str) -> bool {
+        let answer = self.send_once(Method::GET, &self.url_of(name), None).await;
+        answer.err().is_none_or(|error| matches!(error.kind, Kind::Missing | Kind::Archived))
     }
 
     pub async fn locking(&self) -> Result<Locking> {
@@ -186,8 +198,9 @@ impl Bucket {
     /// The objects whose names begin so, without that beginning.
     pub fn objects(self: &Arc<Self>, prefix: &str) -> BoxStream<'static, Result<Listed>> {
         let skipped = self.prefix.len() + prefix.len();
-        let listed = move |Current { key, size }| {
-            Ok(Listed { name: key.get(skipped..).unwrap_or_default().to_owned(), bytes: size })
+        let listed = move |Current { key, size, storage_class }| {
+            let name = key.get(skipped..).unwrap_or_default().to_owned();
+            Ok(Listed { name, bytes: size, is_archived: is_archive_class(&storage_class) })
         };
         let pages = self.pages(Listing::Current, prefix, "");
         pages.map_ok(move |page| stream::iter(page.contents).map(listed)).try_flatten().boxed()
@@ -287,7 +300,7 @@ impl Bucket {
         if deleted.is_empty() && error.is_empty() {
             return Err(malformed("the result of a delete names no object"));
         }
-        let mut errors = error.into_iter().map(|coded| S3Error::coded(coded, Kind::Refused));
+        let mut errors = error.into_iter().map(|coded| S3Error::coded(coded, Kind::Final));
         errors.find(|error| error.kind != Kind::Missing).map_or(Ok(()), Err)
     }
 
@@ -304,7 +317,7 @@ impl Bucket {
         let failed = match self.change(Method::PUT, &url, Some(&body)).await {
             // For an object from before the versioning, SeaweedFS says yes and does nothing.
             Ok(()) if version.id == "null" => S3Error::new(
-                Kind::Refused,
+                Kind::Final,
                 "the store does not lock this object, which may predate the bucket's versioning. \
                  Create a new repository",
             ),
@@ -349,7 +362,7 @@ impl Bucket {
         body: Option<&str>,
     ) -> Result<Response<Bytes>> {
         let mut request = HttpRequest::new(body.unwrap_or_default().to_owned().into());
-        let too_long = |_| S3Error::new(Kind::Refused, "an object name is too long for a request");
+        let too_long = |_| S3Error::new(Kind::Final, "an object name is too long for a request");
         (*request.method_mut(), *request.uri_mut()) = (method, url.parse().map_err(too_long)?);
         if let Some(body) = body {
             let sum = STANDARD.encode(Md5::digest(body)).parse().expect("it is base64");

@@ -17,7 +17,7 @@ pub type Result<T> = std::result::Result<T, S3Error>;
 
 /// The pause before a retry doubles from the first to the longest.
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+pub const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// A request that has failed for so long is reported to the user. Single failures are normal on S3.
 const WARN_AFTER: Duration = Duration::from_secs(2);
@@ -29,6 +29,10 @@ const ANSWER_CHARS_MAX: usize = 300;
 pub enum Kind {
     /// The S3 server itself says that the object does not exist. Only this kind counts as damage.
     Missing,
+    /// The object's storage class cannot be read immediately.
+    Archived,
+    /// The S3 server itself reports a fault, which may pass or may concern only one object.
+    Failed,
     /// The server is down, busy, or behind a proxy that has no route to the server.
     Transient,
     /// The answer does not follow the protocol. Retried, because a proxy may have answered.
@@ -36,7 +40,7 @@ pub enum Kind {
     /// The server does not implement the request.
     Unsupported,
     /// A retry would fail in the same way.
-    Refused,
+    Final,
 }
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -67,9 +71,12 @@ impl S3Error {
         let kind = match status.as_u16() {
             405 | 501 => Kind::Unsupported,
             408 | 429 | 500.. => Kind::Transient,
-            _ => Kind::Refused,
+            _ => Kind::Final,
         };
         match quick_xml::de::from_str::<Coded>(body) {
+            Ok(coded) if status.is_server_error() && kind == Kind::Transient => {
+                Self::coded(coded, Kind::Failed)
+            }
             Ok(coded) => Self::coded(coded, kind),
             // S3 gives every 404 a code.
             Err(_) if status == StatusCode::NOT_FOUND => Self::said(
@@ -87,7 +94,9 @@ impl S3Error {
             "NoSuchKey" | "NoSuchVersion" => Kind::Missing,
             // The next try reads the credentials again.
             "ExpiredToken" => Kind::Transient,
-            "InternalError" | "RequestTimeout" | "SlowDown" => Kind::Transient,
+            "RequestTimeout" | "ServiceUnavailable" | "SlowDown" => Kind::Transient,
+            "InternalError" => Kind::Failed,
+            "InvalidObjectState" => Kind::Archived,
             "NotImplemented" => Kind::Unsupported,
             _ => otherwise,
         };
@@ -99,7 +108,7 @@ impl S3Error {
         let said = innermost(error);
         let is_final = error.kind() == HttpErrorKind::InvalidRequest || has_failed_in_tls(error);
         let remedy = TRANSPORT_REMEDIES.iter().find(|(words, _)| said.contains(words));
-        let kind = if is_final { Kind::Refused } else { Kind::Transient };
+        let kind = if is_final { Kind::Final } else { Kind::Transient };
         Self::said(kind, &said, remedy.map(|(_, remedy)| *remedy))
     }
 
@@ -111,7 +120,7 @@ impl S3Error {
     }
 
     pub fn may_pass(&self) -> bool {
-        matches!(self.kind, Kind::Transient | Kind::Malformed)
+        matches!(self.kind, Kind::Failed | Kind::Transient | Kind::Malformed)
     }
 }
 
@@ -131,7 +140,7 @@ impl From<object_store::Error> for S3Error {
         match answer.map(|answer| (answer.status(), answer.body())) {
             Some((Some(status), body)) => Self::answered(status, body.unwrap_or_default()),
             // A redirect without a target: the bucket is in another region.
-            Some((None, _)) => Self::said(Kind::Refused, &innermost(&error), None),
+            Some((None, _)) => Self::said(Kind::Final, &innermost(&error), None),
             None => Self::said(Kind::Malformed, &innermost(&error), None),
         }
     }
@@ -144,10 +153,6 @@ fn remedy_for_code(code: &str) -> Option<&'static str> {
         "ExpiredToken" => "renew the credentials",
         "AccessDenied" => {
             "check that the credentials have the permissions listed in docs/reference/backup.md"
-        }
-        "InvalidObjectState" => {
-            "the object is archived. Restore the object, and copy it to a storage class that can \
-             be read immediately"
         }
         "NoSuchBucket" => "check the URL, or create the bucket",
         // A missing object is no error, so this answers a request about the bucket.
@@ -230,10 +235,13 @@ mod tests {
         for (status, body, kind) in [
             (404, coded("NoSuchKey"), Kind::Missing),
             (404, coded("NoSuchVersion"), Kind::Missing),
-            (404, coded("NoSuchBucket"), Kind::Refused),
+            (404, coded("NoSuchBucket"), Kind::Final),
             (404, "<html><body>NoSuchKey</body></html>".to_owned(), Kind::Transient),
             (404, String::new(), Kind::Transient),
-            (403, coded("InvalidObjectState"), Kind::Refused),
+            (403, coded("InvalidObjectState"), Kind::Archived),
+            (403, coded("AccessDenied"), Kind::Final),
+            (500, coded("InternalError"), Kind::Failed),
+            (503, coded("SlowDownRead"), Kind::Failed),
             (400, coded("RequestTimeout"), Kind::Transient),
             (502, "Bad Gateway".to_owned(), Kind::Transient),
             (503, coded("SlowDown"), Kind::Transient),

@@ -5,9 +5,6 @@ use ballast_repository::Repository;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-/// The storage classes whose objects must be restored before they can be read.
-const ARCHIVE_CLASSES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
-
 /// How the names of a repository's objects begin.
 const NAMES: [&str; 3] = [Repository::LABEL, "keys/", "series/"];
 
@@ -53,6 +50,11 @@ struct Transition {
     storage_class: String,
 }
 
+/// Whether objects of that storage class must be restored before they can be read.
+pub fn is_archive_class(class: &str) -> bool {
+    matches!(class, "GLACIER" | "DEEP_ARCHIVE")
+}
+
 impl Lifecycle {
     /// What the user must change, if a rule harms the repository under `prefix`.
     pub fn complaint(&self, prefix: &str) -> Option<String> {
@@ -61,7 +63,7 @@ impl Lifecycle {
                 return Some(complaint(&rule.id, EXPIRES));
             }
             let mut classes = rule.transition.iter().map(|to| to.storage_class.as_str());
-            let class = classes.find(|class| ARCHIVE_CLASSES.contains(class))?;
+            let class = classes.find(|class| is_archive_class(class))?;
             let effect = format!("moves the repository's objects to the archive class {class}");
             Some(complaint(&rule.id, &effect))
         })

@@ -9,7 +9,7 @@ mod view;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ballast_repository::{
     Error, Listed, LockTime, Locks, Part, Pending, Problem, Repository, Store, StoreError, Version,
@@ -27,7 +27,8 @@ use object_store::{
 use url::Url;
 
 use self::bucket::{Bucket, Listing, complaint, folder_prefix};
-use self::error::{Kind, Retries, S3Error};
+use self::error::{Kind, PAUSE_MAX, Retries, S3Error};
+use self::lifecycle::Lifecycle;
 use self::view::View;
 use crate::output::Failure;
 use crate::place::{Place, read_text};
@@ -37,6 +38,9 @@ use crate::requests::{failed, spawn, warn_if_slow};
 const REQUEST_TIME_MAX: Duration = Duration::from_mins(15);
 /// For the next bytes of an answer. It would also count an upload, so puts do without it.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
+
+/// An object that shows how the server treats new objects, and that exists only during `init`.
+const PROBE: &str = "keys/probe";
 
 const LOCKED: &str = "only `locks` gives it out as that";
 const READ_ONLY: &str = "a view is read-only, which its users check";
@@ -52,6 +56,8 @@ pub struct S3 {
     /// If the bucket is read as of an earlier time.
     view: Option<Arc<View>>,
     keeps_versions: Arc<AtomicBool>,
+    /// See [`Place::object_retry`].
+    object_time: Duration,
 }
 
 impl S3 {
@@ -92,31 +98,45 @@ impl S3 {
             bucket,
             lock,
             keeps_versions: Arc::default(),
+            object_time: place.object_retry()?,
         })
     }
 
-    /// Fails with what to change, if the bucket would delete or archive objects by itself, or would
-    /// not lock backups that are to be locked.
-    pub async fn check_settings(&self) -> Result<(), Failure> {
-        let bucket = &self.bucket;
-        let announced = bucket.expiration(Repository::LABEL).await;
-        let announced =
-            announced.map_err(failed("read", Repository::LABEL)).map_err(Error::Store)?;
-        let rules =
-            bucket.lifecycle().await.map_err(failed("read the lifecycle rules of", &bucket.url));
-        let of_rules = rules.map_err(Error::Store)?.complaint(&bucket.prefix);
-        if let Some(text) = of_rules.or(announced.as_deref().map(lifecycle::complaint_about_header))
-        {
-            return Err(text.into());
-        }
-        let Some(time) = self.lock else { return Ok(()) };
-        let found = bucket.locking().await.map_err(failed("read the object lock of", &bucket.url));
-        complaint(found.map_err(Error::Store)?, time).map_or(Ok(()), |text| Err(text.into()))
+    /// Fails with what to change, if the bucket would delete or archive objects by itself.
+    pub async fn check_rules(&self) -> Result<(), Failure> {
+        let complaint = self.rules().await?.and_then(|rules| rules.complaint(&self.bucket.prefix));
+        complaint.map_or(Ok(()), |text| Err(Failure::from(text)))?;
+        self.check_expiration(Repository::LABEL).await
     }
 
-    /// Known after the first put.
-    pub fn keeps_versions(&self) -> bool {
-        self.keeps_versions.load(Ordering::Relaxed)
+    /// Without the permission to read the rules, only a stored object shows that it will expire.
+    pub async fn check_new_objects(&self) -> Result<(), Failure> {
+        if self.rules().await?.is_some() {
+            return Ok(());
+        }
+        self.put(PROBE, Vec::new()).await.map_err(Error::Store)?;
+        let checked = self.check_expiration(PROBE).await;
+        // A store may refuse deletes. Readers and writers ignore the object.
+        let _left = self.delete(vec![PROBE.to_owned()]).await;
+        checked
+    }
+
+    async fn rules(&self) -> Result<Option<Lifecycle>, Error> {
+        let rules = self.bucket.lifecycle().await;
+        Ok(rules.map_err(failed("read the lifecycle rules of", &self.bucket.url))?)
+    }
+
+    async fn check_expiration(&self, name: &str) -> Result<(), Failure> {
+        let announced = self.bucket.expiration(name).await;
+        let announced = announced.map_err(failed("read", name)).map_err(Error::Store)?;
+        announced.map_or(Ok(()), |header| Err(lifecycle::complaint_about_header(&header).into()))
+    }
+
+    /// Fails with what to change, if the bucket would not lock backups that are to be locked.
+    pub async fn check_locking(&self) -> Result<(), Failure> {
+        let (bucket, Some(time)) = (&self.bucket, self.lock) else { return Ok(()) };
+        let found = bucket.locking().await.map_err(failed("read the object lock of", &bucket.url));
+        complaint(found.map_err(Error::Store)?, time).map_or(Ok(()), |text| Err(text.into()))
     }
 
     async fn write(self, name: String, payload: PutPayload) -> error::Result<()> {
@@ -144,7 +164,7 @@ impl S3 {
     ) -> error::Result<()> {
         let Some(first) = self.bucket.first_version(name).await? else {
             let text = "the store lists no version of the object, so it cannot lock backups";
-            return Err(S3Error::new(Kind::Refused, text));
+            return Err(S3Error::new(Kind::Final, text));
         };
         let is_ours = Some(&first.version_id) == version.as_ref()
             || first.size == payload.content_length() as u64
@@ -152,15 +172,46 @@ impl S3 {
                     == Ok(payload.into());
         let text =
             "another client has already written an object with this name. Change the credentials";
-        if is_ours { Ok(()) } else { Err(S3Error::new(Kind::Refused, text)) }
+        if is_ours { Ok(()) } else { Err(S3Error::new(Kind::Final, text)) }
     }
 
     async fn read(self, name: String, range: Range<u64>) -> error::Result<Part> {
-        let Some(view) = &self.view else { return self.read_version(&name, None, range).await };
+        let Some(view) = &self.view else { return self.read_or_refusal(&name, None, range).await };
         match view.version_of(&name).await? {
             None => Ok(Err(Problem::Missing)),
             Some(found) if found.size <= range.start => Ok(Ok(Bytes::new())),
-            Some(found) => self.read_version(&name, Some(found.version_id), range).await,
+            Some(found) => self.read_or_refusal(&name, Some(found.version_id), range).await,
+        }
+    }
+
+    /// Tells an object that the server does not return from a server that is in trouble. The object
+    /// counts as refused if its reads fail before and after the server has answered for another.
+    async fn read_or_refusal(
+        &self,
+        name: &str,
+        version: Option<String>,
+        range: Range<u64>,
+    ) -> error::Result<Part> {
+        let other = if name == Repository::LABEL { PROBE } else { Repository::LABEL };
+        let (begun, mut answers_for_other) = (Instant::now(), false);
+        loop {
+            let error = match self.read_version(name, version.clone(), range.clone()).await {
+                Err(error) if error.code.is_some() => error,
+                ended => return ended,
+            };
+            let patience = match error.kind {
+                Kind::Final => Duration::ZERO,
+                Kind::Failed if !self.object_time.is_zero() => self.object_time,
+                _ => return Err(error),
+            };
+            if answers_for_other && begun.elapsed() >= patience {
+                return Ok(Err(Problem::Refused(error.to_string())));
+            }
+            tokio::time::sleep(patience.saturating_sub(begun.elapsed()).min(PAUSE_MAX)).await;
+            answers_for_other = self.bucket.answers_for(other).await;
+            if !answers_for_other {
+                return Err(error);
+            }
         }
     }
 
@@ -181,10 +232,9 @@ impl S3 {
             };
             match error.kind {
                 Kind::Missing => Ok(Err(Problem::Missing)),
+                Kind::Archived => Ok(Err(Problem::Archived)),
                 // Stores refuse a range that begins beyond the end, each in its own words.
-                Kind::Refused | Kind::Malformed
-                    if is_current && self.ends_by(name, start).await =>
-                {
+                Kind::Final | Kind::Malformed if is_current && self.ends_by(name, start).await => {
                     Ok(Ok(Bytes::new()))
                 }
                 _ => Err(error),
@@ -267,6 +317,10 @@ impl Store for S3 {
         assert!(self.view.is_none(), "{READ_ONLY}");
         let first = names.first().cloned().unwrap_or_default();
         spawn("delete", &first, self.bucket.clone().delete(names))
+    }
+
+    fn keeps_versions(&self) -> bool {
+        self.keeps_versions.load(Ordering::Relaxed)
     }
 
     fn locks(&self) -> Option<&dyn Locks> {

@@ -9,6 +9,7 @@ use futures_util::{StreamExt, TryStreamExt, future};
 
 use super::bucket::{Bucket, Stored, folder_prefix};
 use super::error::Result;
+use super::lifecycle::is_archive_class;
 
 /// Names whose versions a view remembers: twice the packs that a reader has open.
 const REMEMBERED_MAX: usize = 256;
@@ -48,7 +49,11 @@ impl View {
         let versions = self.bucket.first_versions(&prefix);
         let listed = move |version: Stored| {
             let name = version.key.strip_prefix(&prefix).filter(|_| self.has(&version));
-            future::ok(name.map(|name| Listed { name: name.to_owned(), bytes: version.size }))
+            future::ok(name.map(|name| Listed {
+                name: name.to_owned(),
+                bytes: version.size,
+                is_archived: is_archive_class(&version.storage_class),
+            }))
         };
         versions.try_filter_map(listed).boxed()
     }
