@@ -43,8 +43,9 @@ spec:
             - name: BALLAST_ENDPOINT
               valueFrom: {configMapKeyRef: {name: ballast, key: endpoints}}
             - {name: BALLAST_BACKUP_CONFIG, value: /etc/ballast-backup/backup.toml}
-          # Four jobs at once, of up to 256 MiB each.
-          resources: {requests: {cpu: 100m, memory: 256Mi}, limits: {memory: 1280Mi}}
+          # Enough for four repositories: each runs two jobs at once, of up to 256 MiB each. Add
+          # 512Mi for each further repository (docs/guide/sizing.md).
+          resources: {requests: {cpu: 100m, memory: 256Mi}, limits: {memory: 2304Mi}}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -72,14 +72,13 @@ shared: |
 {{- end -}}
 {{- end -}}
 
-{{- /* A storage pod waits for its file, and an update waits for its data. */ -}}
+{{- /* A storage pod waits for its file. */ -}}
 {{- define "ballast.operatedStorage" -}}
 {{- $pod := .object.spec.template.spec -}}
 {{- $container := first $pod.containers -}}
 {{- $_ := unset .object.spec "minReadySeconds" -}}
 {{- /* It would also hold a node whose replicas have all moved away. */ -}}
 {{- $_ := unset .object.spec.template.metadata.annotations "karpenter.sh/do-not-disrupt" -}}
-{{- $_ := set $container.readinessProbe.httpGet "path" "/readyz?include=sync" -}}
 {{- $script := printf `trap 'exit 1' TERM
 echo "Waiting for this node's file. If it does not come in two minutes, see the log of ballast-operator."
 until grep -qx %s /etc/ballast/revision && test -e "/etc/ballast/$NODE_NAME.toml"; do sleep 1; done` (include "ballast.revision" .root) -}}

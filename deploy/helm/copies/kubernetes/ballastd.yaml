@@ -23,8 +23,8 @@ spec:
   updateStrategy:
     type: RollingUpdate
     rollingUpdate: {maxUnavailable: 1}
-  # A ready node may still be catching up, so wait before the next one. After a long outage it may
-  # need more time: see `ballastctl status`. With updateStrategy OnDelete, you set the pace.
+  # A margin after a node has caught up, so that a version which soon crashes stops the update. With
+  # updateStrategy OnDelete, you set the pace.
   minReadySeconds: 60
   template:
     metadata:
@@ -95,10 +95,11 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 6
             failureThreshold: 6
-          # Ready means that pool 0 is open and the cluster has accepted the node. It ignores the
-          # majority, because an update replaces all unready pods at once.
+          # Ready means that the node's replicas have caught up and have their encryption keys. The
+          # pod then stays ready, even without a majority, because an update replaces all unready
+          # pods at once.
           readinessProbe:
-            httpGet: {path: "/readyz?exclude=majority", port: metrics}
+            httpGet: {path: "/readyz?include=sync", port: metrics}
             periodSeconds: 5
             timeoutSeconds: 6
           # With one pool and three nodes, buffers, caches and queues take up to 2.1 GiB. The rest
