@@ -1,6 +1,6 @@
 //! No host gets half of a backup (hazard **half-restored**).
 
-use ballast_block::{NodeId, ShardId};
+use ballast_block::{Epoch, NodeId, ShardId};
 use ballast_cluster::backups::Outcome;
 use ballast_control::Node;
 use ballast_control::backups;
@@ -109,30 +109,37 @@ pub async fn recover(scene: &Scene, lost: &[NodeId]) {
     scene.until("they serve", || survivors.iter().all(|id| scene.is_ready(*id))).await;
 }
 
+/// Has the job write everything, and takes only the first step of its end: the volume's record.
+async fn end_only_in_the_volume(scene: &Scene, site: &Site, restore: u64) {
+    let epoch = || job(scene, restore).holder.unwrap().epoch;
+    let before = epoch();
+    site.drops_ends.set(true);
+    site.start(1);
+    until(scene, "it is taken again", || epoch() != before).await;
+    scene.world.sleep_ms(4_000).await;
+    site.worker(1).crash(Crash::Kill);
+    let epoch = Epoch::new(epoch()).unwrap();
+    let declare = async move |node: Node| {
+        let volume = node.control().find_volume("again").unwrap();
+        node.modules().groups.declare_restored(&volume, Content::Blank, (epoch, 0)).await
+    };
+    assert!(scene.ask(N1, declare).await.unwrap());
+    // Node 1's own flush may end after the entry is committed.
+    scene.world.sleep_ms(200).await;
+}
+
 #[test]
 fn a_recovery_of_the_cluster_ends_a_restore_as_its_volume_says() {
-    let in_doubt = &std::cell::Cell::new(0);
-    for (seed, has_ended) in [(0, false), (0, true), (1, true), (2, true), (3, true)] {
-        play(seed, sizes(), None, async |scene| {
+    for has_ended in [false, true] {
+        play(0, sizes(), None, async |scene| {
             let (site, restore) = half_way(&scene, async || {}).await;
             let right = head(&scene).await;
             if has_ended {
-                // The volume's group hears of the end, and node 1's member of the cluster's does
-                // not.
-                site.start(1);
-                let group = state(&scene).volume_by_name("again").unwrap().part.group_id;
-                let member = scene.node(N1).volume_group(group).unwrap();
-                scene.until("it is filled", || member.state().is_restored()).await;
-                site.worker(1).crash(Crash::Kill);
-                // Node 1 may have applied the entry before its own flush has ended.
-                scene.nodes().into_iter().for_each(|id| scene.set_isolated(id, true));
-                scene.world.sleep_ms(200).await;
+                end_only_in_the_volume(&scene, &site, restore).await;
             }
-            scene.nodes().into_iter().for_each(|id| scene.machine(id).crash(Crash::Kill));
-            scene.nodes().into_iter().for_each(|id| scene.set_isolated(id, false));
             recover(&scene, &[NodeId(2), NodeId(3)]).await;
             let done = ended(&scene, restore).await;
-            in_doubt.update(|count| count + u32::from(has_ended && done.is_in_doubt()));
+            assert!(done.is_in_doubt(), "the cluster group has heard of the end");
             assert_eq!(outcome(&done) == Outcome::Done, has_ended, "{done:?}");
             match has_ended {
                 true => assert!(image(&scene, N1, "again").await == right),
@@ -140,7 +147,6 @@ fn a_recovery_of_the_cluster_ends_a_restore_as_its_volume_says() {
             }
         });
     }
-    assert!(in_doubt.get() > 0, "the cluster group has always heard of the end");
 }
 
 /// Replaces the pools of `lost`, and recovers their volume from `left`, which is down.
