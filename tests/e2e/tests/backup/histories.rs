@@ -122,7 +122,8 @@ fn run(seed: u64) -> u64 {
     let lock = if is_locked { "lock = '30d'" } else { "" };
     let (server, mut shell) = empty(&scratch, &format!("{FROM_FILE}\n{lock}"));
     server.set(|bucket| {
-        (bucket.keeps_versions, bucket.has_opaque_etags) = (seed % 3 > 0, seed % 2 == 0);
+        (bucket.keeps_versions, bucket.has_opaque_etags) =
+            (!seed.is_multiple_of(3), seed.is_multiple_of(2));
         bucket.lock_days = is_locked.then_some(40);
     });
     shell.run("ballast-backup init");
