@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::catalog::{Backup, Catalog, Pack};
-use crate::error::Error;
+use crate::error::{Error, Problem};
 use crate::holes::ShownHoles;
 use crate::limits::{DAY_MS, Shape};
 use crate::merge::{Found, Merge};
@@ -43,6 +43,15 @@ pub(crate) fn data(catalog: &Catalog) -> u64 {
     catalog.packs_of(catalog.last_number).map(|pack| u64::from(pack.shown)).sum()
 }
 
+/// What a recount has found of one pack. A job may hold a million of these.
+#[derive(Default)]
+struct Tally {
+    data: u32,
+    is_kept: bool,
+    is_damaged: bool,
+    is_archived: bool,
+}
+
 /// Once enough has changed, reads all indexes of the backup that has just been made. It does
 /// without the packs that show nothing, or only holes that it can take over.
 pub(crate) async fn recount(writer: &mut Writer, newest: &Backup) -> Result<(), Error> {
@@ -52,32 +61,38 @@ pub(crate) async fn recount(writer: &mut Writer, newest: &Backup) -> Result<(), 
     }
     let packs = writer.catalog.packs_of(newest.number).collect();
     let mut merge = Merge::new(&writer.repository, writer.series, packs);
-    let (mut block, mut counts) = (0, BTreeMap::new());
+    let (mut block, mut tallies) = (0, BTreeMap::<_, Tally>::new());
     let mut holes = ShownHoles::new(&writer.catalog, newest.number);
     while block < newest.blocks() {
         let shown = merge.at(block).await?;
         let end = shown.end.min(newest.blocks());
         if let Some((pack, found)) = shown.by {
-            let (data, problem) = counts.entry(pack.id).or_insert((0, None));
-            holes.note(&pack, &found, block..end);
+            let tally = tallies.entry(pack.id).or_default();
+            tally.is_kept = tally.is_kept || holes.note(&pack, &found, block..end);
             match found {
-                Found::Data(_) => *data += (end - block) as u32,
-                Found::NoIndex(damage) => *problem = Some(damage.problem),
+                Found::Data(_) => tally.data += (end - block) as u32,
+                Found::NoIndex(damage) => {
+                    tally.is_damaged = true;
+                    tally.is_archived = damage.problem == Problem::Archived;
+                }
                 Found::Hole | Found::Unreadable => {}
             }
         }
         block = end;
     }
     // A pack without an index only seems to hide all below it, and may be put back.
-    let is_exact = counts.values().all(|(_, problem)| problem.is_none());
+    let is_exact = tallies.values().all(|tally| !tally.is_damaged);
     for pack in live(&mut writer.catalog) {
-        match counts.get(&pack.id) {
-            Some((_, Some(problem))) => pack.note(Some(problem)),
-            Some((data, None)) if is_exact => pack.shown = *data,
+        match tallies.get(&pack.id) {
+            Some(tally) if tally.is_damaged => {
+                (pack.is_damaged, pack.is_archived) = (true, tally.is_archived);
+            }
+            Some(tally) if is_exact => pack.shown = tally.data,
             None if is_exact => (pack.shown, pack.dropped) = (0, Some(newest.number)),
             _ => {}
         }
     }
+    drop(tallies);
     writer.catalog.upkeep.uncounted = if is_exact { 0 } else { uncounted };
     if is_exact { holes.take_over(writer).await } else { Ok(()) }
 }

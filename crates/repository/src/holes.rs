@@ -20,8 +20,8 @@ pub(crate) struct ShownHoles {
     backup: u32,
     /// Of the backup's own packs, in order. The packs that take the holes must lie between these.
     spans: Vec<Range<u64>>,
-    /// `None` for a pack that the backup keeps.
-    by_pack: BTreeMap<ObjectId, Option<Vec<Range<u64>>>>,
+    /// Only of the packs that have shown nothing else so far.
+    by_pack: BTreeMap<ObjectId, Vec<Range<u64>>>,
     count: usize,
 }
 
@@ -37,24 +37,25 @@ impl ShownHoles {
         self.spans.get(gap).is_none_or(|next| blocks.end <= next.start).then_some(gap)
     }
 
-    /// Notes what a pack shows in these blocks.
-    pub(crate) fn note(&mut self, pack: &Pack, found: &Found, blocks: Range<u64>) {
+    /// Notes what a pack shows in these blocks. Returns whether the backup must keep the pack,
+    /// which is then not to be noted again.
+    pub(crate) fn note(&mut self, pack: &Pack, found: &Found, blocks: Range<u64>) -> bool {
         let can_move = matches!(found, Found::Hole)
             && pack.held > 0
             && self.count < HOLES_MAX
             && self.gap_of(&blocks).is_some();
-        match self.by_pack.entry(pack.id).or_insert(Some(Vec::new())) {
-            Some(holes) if can_move => {
-                holes.push(blocks);
-                self.count += 1;
-            }
-            kept => self.count -= kept.take().map_or(0, |holes| holes.len()),
+        if can_move {
+            self.by_pack.entry(pack.id).or_default().push(blocks);
+            self.count += 1;
+        } else {
+            self.count -= self.by_pack.remove(&pack.id).map_or(0, |holes| holes.len());
         }
+        !can_move
     }
 
     /// Adds packs with the holes to the backup, which drops the packs that showed those holes.
     pub(crate) async fn take_over(self, writer: &mut Writer) -> Result<(), Error> {
-        let mut holes = Vec::from_iter(self.by_pack.values().flatten().flatten().cloned());
+        let mut holes = Vec::from_iter(self.by_pack.values().flatten().cloned());
         holes.sort_unstable_by_key(|blocks| blocks.start);
         if holes.is_empty() || writer.catalog.packs.len() + holes.len() > PACKS_MAX {
             return Ok(());
@@ -72,7 +73,7 @@ impl ShownHoles {
             packs.insert(at, pack);
         }
         for pack in &mut writer.catalog.packs {
-            if let Some(Some(_)) = self.by_pack.get(&pack.id) {
+            if self.by_pack.contains_key(&pack.id) {
                 pack.dropped = Some(self.backup);
             }
         }
