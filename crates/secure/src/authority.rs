@@ -19,6 +19,7 @@ use crate::certificates::parse;
 use crate::files::{self, AUTHORITY_KEY, CertificateError, Files, TRUST};
 use crate::identity::{Identity, Role, cluster_uri, split_uri};
 use crate::limits::REQUEST_BYTES_MAX;
+use crate::pem;
 
 const DAY: u64 = 24 * 3600;
 
@@ -94,6 +95,7 @@ impl Authority {
         let certificate = files::read(folder, TRUST)?.to_vec();
         let key = files::read(folder, AUTHORITY_KEY)?;
         parse(&certificate, TRUST)?;
+        pem::private_key(&key).map_err(|error| CertificateError::Pem(AUTHORITY_KEY, error))?;
         Self::from_pem(certificate, &key).ok_or_else(no_authority)
     }
 
@@ -102,7 +104,7 @@ impl Authority {
         let first = parse(&certificate, TRUST).ok()?.swap_remove(0);
         let cluster =
             EndEntityCert::try_from(&first).ok()?.valid_uri_names().find_map(split_uri)?.0;
-        let key = KeyPair::from_pem(str::from_utf8(key).ok()?).ok()?;
+        let key = KeyPair::try_from(&pem::private_key(key).ok()?).ok()?;
         Some(Self { cluster, key: Key(Zeroizing::new(key)), certificate })
     }
 

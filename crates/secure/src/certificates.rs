@@ -9,16 +9,16 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ServerConfig, SupportedCipherSuite, Tls13CipherSuite};
-use webpki::KeyUsage;
+use webpki::{EndEntityCert, KeyUsage};
 
 use crate::files::{CHAIN, CertificateError, Files, KEY, TRUST};
 use crate::identity::{Certified, Identity, Role};
+use crate::pem::{self, PemError};
 use crate::verifier::{self, Verifier};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,24 +149,38 @@ pub(crate) fn parse(
     text: &[u8],
     file: &'static str,
 ) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
-    let cause = match all {
-        Ok(all) if !all.is_empty() => return Ok(all),
-        Ok(_) if text.is_empty() => "is empty",
-        Ok(_) => "holds no PEM certificate",
-        Err(_) => "has an incomplete or malformed PEM section",
+    pem::certificates(text).map_err(|error| CertificateError::Pem(file, error))
+}
+
+/// Moves the key's own certificate to the front, because people join files in any order.
+fn put_leaf_first(
+    chain: &mut [CertificateDer<'_>],
+    key: &PrivateKeyDer<'_>,
+    provider: &CryptoProvider,
+) -> Option<()> {
+    let key = provider.key_provider.load_private_key(key.clone_key()).ok()?;
+    let public = key.public_key()?;
+    let is_leaf = |certificate: &CertificateDer<'_>| {
+        EndEntityCert::try_from(certificate)
+            .is_ok_and(|parsed| *parsed.subject_public_key_info() == *public)
     };
-    Err(CertificateError::NotPem(file, cause))
+    let leaf = chain.iter().position(is_leaf)?;
+    chain[..=leaf].rotate_right(1);
+    Some(())
 }
 
 impl Loaded {
     fn of(files: &Files, provider: &CryptoProvider) -> Result<Self, CertificateError> {
         let unproven = |why: verifier::Unproven| CertificateError::Unproven(why.to_string());
-        let (trust, chain) = (parse(&files.trust, TRUST)?, parse(&files.chain, CHAIN)?);
+        let (trust, mut chain) = (parse(&files.trust, TRUST)?, parse(&files.chain, CHAIN)?);
+        let key =
+            pem::private_key(&files.key).map_err(|error| CertificateError::Pem(KEY, error))?;
+        // Without such a certificate, the checks below say what is wrong.
+        put_leaf_first(&mut chain, &key, provider);
         let anchor = |ca| webpki::anchor_from_trusted_cert(ca).map(|anchor| anchor.to_owned()).ok();
         let anchors = trust.iter().map(anchor).collect::<Option<_>>();
         let anchors =
-            anchors.ok_or(CertificateError::NotPem(TRUST, "holds an invalid CA certificate"))?;
+            anchors.ok_or(CertificateError::Pem(TRUST, PemError::Invalid("CA certificate")))?;
         let own = verifier::read(&chain[0]).map_err(unproven)?;
         let algorithms = provider.signature_verification_algorithms;
         let verifier = Arc::new(Verifier { cluster: own.cluster, anchors, algorithms });
@@ -174,8 +188,6 @@ impl Loaded {
         for usage in serves.into_iter().chain([KeyUsage::client_auth()]) {
             verifier.verify(&chain[0], &chain[1..], usage).map_err(unproven)?;
         }
-        let key = PrivateKeyDer::from_pem_slice(&files.key);
-        let key = key.map_err(|_| CertificateError::NotPem(KEY, "holds no valid private key"))?;
         let pair = CertifiedKey::from_der(chain, key, provider);
         let pair = pair.map_err(|error| CertificateError::KeyDiffers(error.to_string()))?;
         let pair = Arc::new(SingleCertAndKey::from(pair));
@@ -240,17 +252,4 @@ fn configs(
         server.alpn_protocols = vec![b"h2".to_vec()];
     }
     (Arc::new(client), Arc::new(server))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_unusable_pem_file_names_the_cause_that_applies() {
-        let message = |text: &str| parse(text.as_bytes(), CHAIN).unwrap_err().to_string();
-        assert!(message("").contains("is empty"));
-        assert!(message("text\n").contains("holds no PEM certificate"));
-        assert!(message("-----BEGIN CERTIFICATE-----\nAAAA\n").contains("incomplete"));
-    }
 }

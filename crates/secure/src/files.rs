@@ -15,6 +15,8 @@ use thiserror::Error;
 use zeroize::Zeroizing;
 
 use crate::limits::FILE_BYTES_MAX;
+use crate::pem::PemError;
+use crate::text::decode_text;
 
 pub(crate) const TRUST: &str = "ca.pem";
 pub(crate) const CHAIN: &str = "cert.pem";
@@ -31,8 +33,8 @@ pub enum CertificateError {
         "cannot {action} {}: {problem}. Check that the directory exists and that this user owns \
          it", path.display())]
     File { action: &'static str, path: PathBuf, problem: String },
-    #[error("{0} {1}. Copy the file again")]
-    NotPem(&'static str, &'static str),
+    #[error("{0} {1}")]
+    Pem(&'static str, PemError),
     #[error("{KEY} does not match the certificate in {CHAIN} ({0}). Copy both files again")]
     KeyDiffers(String),
     #[error("the certificate in {CHAIN} {0}")]
@@ -158,13 +160,10 @@ pub(crate) fn make_folder(folder: &Path) -> Result<(), CertificateError> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed("make", folder, ""))
 }
 
+/// The file's text in UTF-8, so that more can be appended.
 pub(crate) fn read(folder: &Path, name: &str) -> Result<Zeroizing<Vec<u8>>, CertificateError> {
-    let path = folder.join(name);
-    let mut text = read_secret(&path).map_err(failed("read", folder, name))?;
-    if text.starts_with("\u{feff}".as_bytes()) {
-        text.drain(..3);
-    }
-    Ok(text)
+    let bytes = read_secret(&folder.join(name)).map_err(failed("read", folder, name))?;
+    Ok(Zeroizing::new(decode_text(&bytes).as_bytes().to_vec()))
 }
 
 /// Reads a small file that may hold a key.

@@ -12,7 +12,9 @@ mod files;
 mod identity;
 mod lease_secrets;
 pub mod limits;
+pub mod pem;
 mod stream;
+mod text;
 mod verifier;
 
 pub use authority::{Authority, Key, Order};
@@ -21,6 +23,7 @@ pub use files::{CertificateError, Files};
 pub use identity::{Certified, Identity, IdentityError, Role};
 pub use lease_secrets::{LeaseSecrets, NVME_KEY, Secret};
 pub use stream::{RecordKey, Secured, TlsError};
+pub use text::decode_text;
 
 /// The target of the log lines that say who was let in, who was refused, and who changed what.
 pub const AUDIT: &str = "audit";

@@ -107,7 +107,10 @@ fn client(url: &Url, ca: Option<&Path>) -> Result<Client, Box<dyn Error>> {
         Some(path) => {
             let pem = std::fs::read(path);
             let pem = pem.map_err(|error| format!("{}: {error}", path.display()))?;
-            client.tls_backend_preconfigured(verifier::client_config(&pem)?)
+            let config = verifier::client_config(&pem);
+            client.tls_backend_preconfigured(
+                config.map_err(|error| format!("{}: {error}", path.display()))?,
+            )
         }
         None => client,
     };

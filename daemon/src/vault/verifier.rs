@@ -12,7 +12,6 @@ use std::time::Duration;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
@@ -50,7 +49,7 @@ struct Verifier {
 
 impl Verifier {
     fn new(pem: &[u8]) -> Result<Self, Box<dyn Error>> {
-        let pinned = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>()?;
+        let pinned = ballast_secure::pem::certificates(pem)?;
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(pinned.iter().cloned());
         let provider = Arc::new(default_provider());

@@ -46,6 +46,7 @@ mod nodes;
 mod nvme;
 mod operator;
 mod package;
+mod pem_files;
 mod planner;
 mod postgres;
 mod readers;

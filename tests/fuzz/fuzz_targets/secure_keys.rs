@@ -1,4 +1,4 @@
-//! Takes arbitrary bytes for a key's file, a wrapped data key and a signing request.
+//! Takes arbitrary bytes for a key's file, a PEM file, a wrapped data key and a signing request.
 #![no_main]
 
 use std::sync::LazyLock;
@@ -31,4 +31,5 @@ fuzz_target!(|bytes: &[u8]| {
     let key = WrappingKey::new("a", 1, &[7; 32]);
     assert!(key.unwrap(bytes, VolumeId::from_bytes([1; 16]), 1).is_none());
     answer(bytes);
+    drop((ballast_secure::pem::certificates(bytes), ballast_secure::pem::private_key(bytes)));
 });

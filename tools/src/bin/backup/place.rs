@@ -12,6 +12,7 @@ use ballast_block::attributes::parse_time;
 use ballast_block::size::parse_size;
 use ballast_repository::{LockTime, Secret};
 use ballast_secure::at_rest::KeyText;
+use ballast_secure::decode_text;
 use ballast_worker::select::period;
 use serde::{Deserialize, Deserializer};
 use url::Url;
@@ -313,7 +314,7 @@ pub fn read_key(file: &Path) -> Result<Secret, Failure> {
             )),
             None => Failure::at(file)(error),
         })?;
-    match KeyText::parse(&bytes).or_else(|| KeyText::parse(text_of(&bytes).as_bytes())) {
+    match KeyText::parse(&bytes).or_else(|| KeyText::parse(decode_text(&bytes).as_bytes())) {
         Some(KeyText::Plain(bytes)) => Ok(Secret(bytes)),
         Some(KeyText::Vault(_)) => Err(Failure::at(file)(
             "the key is encrypted by Vault, but backups must be readable without Vault. Give an \
@@ -335,37 +336,12 @@ fn read_small(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
 }
 
 pub fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
-    Ok(text_of(&read_small(path)?))
-}
-
-/// UTF-8, or UTF-16 as Windows saves it.
-fn text_of(bytes: &[u8]) -> Zeroizing<String> {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = char::decode_utf16(rest.as_chunks().0.iter().copied().map(unit));
-        units.map(|decoded| decoded.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
-    };
-    Zeroizing::new(match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
-    })
+    Ok(decode_text(&read_small(path)?))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn text_may_come_from_windows() {
-        for bytes in [
-            &b"a\xc3\xa4"[..],
-            b"\xef\xbb\xbfa\xc3\xa4",
-            b"\xff\xfea\0\xe4\0",
-            b"\xfe\xff\0a\0\xe4",
-        ] {
-            assert_eq!(*text_of(bytes), "aä");
-        }
-    }
 
     #[test]
     fn the_time_to_give_way_has_a_unit_or_is_off() {

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use ballast_repository::{
     Error, Listed, LockTime, Locks, Part, Pending, Problem, Repository, Store, StoreError, Version,
 };
+use ballast_secure::pem;
 use bytes::Bytes;
 use futures_util::stream::LocalBoxStream;
 use futures_util::{StreamExt, TryStreamExt, future};
@@ -279,10 +280,10 @@ fn client_options(place: &Place) -> Result<ClientOptions, Failure> {
     let options = ClientOptions::new().with_timeout(REQUEST_TIME_MAX);
     let Some(file) = &place.ca_file else { return Ok(options) };
     let text = read_text(file).map_err(Failure::at(file))?;
-    let all = Certificate::from_pem_bundle(text.as_bytes()).unwrap_or_default();
-    if all.is_empty() {
-        return Err(Failure::at(file)("the file contains no PEM certificate"));
-    }
+    let all = pem::certificates(text.as_bytes())
+        .map_err(|error| format!("{} {error}", file.display()))?;
+    let all: Result<Vec<_>, _> = all.iter().map(|der| Certificate::from_der(der)).collect();
+    let all = all.map_err(Failure::at(file))?;
     let options = all.into_iter().fold(options, ClientOptions::with_root_certificate);
     Ok(options.with_no_system_certificates(true))
 }
