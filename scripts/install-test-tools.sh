@@ -22,6 +22,7 @@ packages=(
     git ca-certificates xz-utils dash socat binutils curl
     nvme-cli nbd-client cryptsetup-bin dmsetup uuid-runtime
     strace tzdata                                  # what backups sync, and the time zones of schedules
+    faketime fdisk                                 # wrong clocks, and disks with partitions
     udev systemd iputils-ping                      # the guide's rule, units and MTU check
     chromium chromium-driver fonts-inter           # the page of `ballastctl ui`
 )

@@ -58,7 +58,10 @@ for program in "${programs[@]}"; do
     manual "$program" | gzip -9n >"$share/man/man8/$program.8.gz"
 done
 install -m 755 deploy/package/kubectl-ballast "$root/usr/bin/"
-install -m 644 deploy/package/ballastd.service "$root/usr/lib/systemd/system/"
+units=$root/usr/lib/systemd/system
+install -m 644 deploy/package/{ballastd.service,ballast-renew.{service,timer}} "$units/"
+mkdir "$units/timers.target.wants"
+ln -s ../ballast-renew.timer "$units/timers.target.wants/"
 needrestart=/etc/needrestart/conf.d/ballast.conf
 install -D -m 644 deploy/package/needrestart.conf "$root$needrestart"
 install -m 644 deploy/package/ballastd.toml LICENSE deploy/prometheus/ballast-{alerts,docs}.yaml \
@@ -96,12 +99,12 @@ cat >"$root/DEBIAN/postinst" <<'SCRIPT'
 #!/bin/sh
 # A node goes on with the program that it runs until it is restarted: one node after the other, by hand.
 set -e
-if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
+if [ -d /run/systemd/system ]; then systemctl daemon-reload; systemctl start ballast-renew.timer; fi
 SCRIPT
 cat >"$root/DEBIAN/prerm" <<'SCRIPT'
 #!/bin/sh
 set -e
-if [ "$1" = remove ] && [ -d /run/systemd/system ]; then systemctl stop ballastd.service; fi
+if [ "$1" = remove ] && [ -d /run/systemd/system ]; then systemctl stop ballastd.service ballast-renew.timer; fi
 SCRIPT
 cat >"$root/DEBIAN/postrm" <<'SCRIPT'
 #!/bin/sh

@@ -75,3 +75,12 @@ pub fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
 pub fn peer_listener(node: &NodeConfig) -> Option<&Address> {
     node.peer_listen.as_ref().or(node.own().map(|own| &own.peer_address))
 }
+
+/// The name or IP address in an address that others could connect to.
+pub fn host_of(address: &Address) -> Option<String> {
+    match address {
+        Address::Tcp(socket) if !socket.ip().is_unspecified() => Some(socket.ip().to_string()),
+        Address::Host(name, _) => Some(name.clone()),
+        Address::Tcp(_) | Address::Unix(_) => None,
+    }
+}

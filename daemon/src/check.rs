@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use ballast_block::show::show_size;
+use ballast_block::show::{show_seconds, show_size};
 use ballast_block::{NodeId, ShardId};
 use ballast_env::Env;
 use ballast_env::linux::{LinuxShard, check_socket_path, lock_memory, mark_io_flusher};
@@ -79,6 +79,14 @@ pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
         && let Err(error) = settings.check_is_secured()
     {
         report.add("a new node", Found::Bad(error.to_string()));
+    }
+    let own = first.security.certificates().map(|own| own.own());
+    if let Some(left) = own.and_then(|own| own.issued.checked_sub(process::wall_ms() / 1000 + 1)) {
+        let text = format!(
+            "begins only in {} by this machine's clock, and QEMU and libnbd refuse it until then",
+            show_seconds(left + 1)
+        );
+        report.add("the node's certificate", Found::Note(text));
     }
     let mut runs = false;
     for disk @ Disk { shard, config, .. } in &settings.disks {
@@ -180,7 +188,7 @@ fn pool(config: &NodeConfig, shard: ShardId, file: &Path, runs: &mut bool) -> Fo
 }
 
 /// The node's listen addresses, each with the name of its setting.
-fn listeners(settings: &Settings) -> Vec<(&'static str, &Address)> {
+pub fn listeners(settings: &Settings) -> Vec<(&'static str, &Address)> {
     let (first, listen) = (settings.first(), &settings.file.listen);
     let mut all = Vec::from_iter(peer_listener(first).map(|address| ("listen.peer", address)));
     all.extend(first.nbd_listen.iter().map(|address| ("listen.nbd", address)));

@@ -1,10 +1,15 @@
 use std::path::PathBuf;
 
+use ballast_block::attributes::Attribute;
+use ballast_secure::Role;
 use clap::{Args, Parser, Subcommand};
 
 use crate::address::{ListenAddress, TcpAddress};
-use crate::config::LogFormat;
+use crate::config::{HostsNeed, LogFormat};
 use crate::size::Size;
+
+/// The file that the systemd unit reads.
+pub const CONFIG_FILE: &str = "/etc/ballast/ballastd.toml";
 
 /// Run and maintain a Ballast storage node: replicated block volumes over NVMe/TCP and NBD.
 #[derive(Debug, Parser)]
@@ -18,6 +23,17 @@ pub struct Cli {
 pub enum Command {
     /// Run a storage node from a configuration file, until SIGTERM or SIGINT.
     Run(RunArguments),
+    /// Make this machine a node of a cluster: enrol with a join token, write the configuration,
+    /// format the empty disks, and start the node.
+    #[command(after_help = JOIN_HELP)]
+    Join(JoinArguments),
+    /// Create a cluster with TLS on this machine, and print a join token for the other nodes. On a
+    /// node of a cluster without TLS, create that cluster's CA.
+    #[command(hide = true, override_usage = "ballastctl cluster init [OPTIONS]", after_help = INIT_HELP)]
+    Init(InitArguments),
+    /// Print a join token, with which a machine gets its certificate. Run this as root on a node.
+    #[command(hide = true, override_usage = "ballastctl cluster token [OPTIONS] <ROLE> [NAME]")]
+    Token(TokenArguments),
     /// Format the pools of a new node (all or none), or a single pool. Refuses a disk that holds a
     /// pool or the remains of one.
     Format(FormatArguments),
@@ -39,6 +55,21 @@ pub enum Command {
     DevNode(DevNodeArguments),
 }
 
+const JOIN_HELP: &str = "\
+Reads the token from standard input, or asks for it. Create the token on another node, with
+`ballastctl cluster token node`. An existing configuration is kept, and only gets a [tls] table.
+If the command is interrupted, repeat it.
+
+Example:
+  ballastd join --disk /dev/nvme1n1";
+
+const INIT_HELP: &str = "\
+An existing configuration is kept, and only gets a [tls] table. If the command is interrupted,
+repeat it.
+
+Example:
+  ballastctl cluster init --disk /dev/nvme1n1";
+
 const DEV_HELP: &str = "Examples:
   ballastd dev --data /var/tmp/ballast
   ballastd dev --data /var/tmp/ballast --nodes 1 --volume disk=20GiB --volume scratch=1GiB
@@ -54,6 +85,78 @@ Example, on node-a, with copies of the other nodes' files:
 const WIPE_HELP: &str = "Example:
   ballastd wipe --pool /dev/sdb                    (prints the pool's id and volumes)
   ballastd wipe --pool /dev/sdb --id 5c0a7e52-8d0e-4f6c-a3a5-0d9a6c1f2b34";
+
+/// What `join` and `init` share.
+#[derive(Debug, Args)]
+pub struct SetupArguments {
+    /// An empty disk or partition for a pool, or a pool of this cluster; may be repeated.
+    #[arg(long, value_name = "PATH")]
+    pub disk: Vec<PathBuf>,
+    /// A directory in which to create a pool file.
+    #[arg(long, value_name = "DIR", requires = "size")]
+    pub directory: Option<PathBuf>,
+    /// The size of that file, such as 100GiB.
+    #[arg(long, value_name = "SIZE", requires = "directory")]
+    pub size: Option<Size>,
+    /// The configuration file to write. The certificates go beside it.
+    #[arg(long, value_name = "FILE", default_value = CONFIG_FILE)]
+    pub config: PathBuf,
+    /// Stop after formatting, and do not use systemd.
+    #[arg(long)]
+    pub no_start: bool,
+    #[command(flatten)]
+    pub overrides: Overrides,
+}
+
+#[derive(Debug, Args)]
+pub struct JoinArguments {
+    /// Take no token, and sign with the CA in this directory. Needs no majority of the nodes.
+    #[arg(long, value_name = "DIR", requires = "join")]
+    pub ca: Option<PathBuf>,
+    /// With --ca: where another node listens for peers; may be repeated.
+    #[arg(long, value_name = "HOST:PORT", requires = "ca", value_delimiter = ',')]
+    pub join: Vec<TcpAddress>,
+    #[command(flatten)]
+    pub setup: SetupArguments,
+}
+
+#[derive(Debug, Args)]
+pub struct InitArguments {
+    /// How many nodes the new cluster is to have. The token is for all but this one.
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=100))]
+    pub nodes: u8,
+    /// With `authenticated`, nvme-cli may connect with a lease's secret, without encryption.
+    #[arg(long, value_name = "NEED", default_value = "encrypted")]
+    pub nvme_hosts: HostsNeed,
+    /// Begin to replace the cluster's CA (docs/guide/joining.md).
+    #[arg(long)]
+    pub new_ca: bool,
+    #[command(flatten)]
+    pub setup: SetupArguments,
+}
+
+#[derive(Debug, Args)]
+pub struct TokenArguments {
+    /// node, host, admin, reader, controller or backup.
+    pub role: Role,
+    /// The name of the node, of the host (as used in its leases), or of a person or program. Only a
+    /// token for nodes may omit it.
+    pub name: Option<String>,
+    /// How long the token can be used, such as 10m, at most 7d [default: 1h].
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    pub ttl: Option<u64>,
+    /// How many nodes may join with a token that has no name.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=100))]
+    pub uses: u8,
+    /// The node's configuration file.
+    #[arg(long, value_name = "FILE", default_value = CONFIG_FILE)]
+    pub config: PathBuf,
+}
+
+fn parse_time(text: &str) -> Result<u64, &'static str> {
+    let seconds = Attribute::KeepDeleted.parse(text);
+    seconds.map(Option::unwrap_or_default).map_err(|_| "write a time such as 90s, 10m, 1h or 7d")
+}
 
 #[derive(Debug, Args)]
 pub struct CheckArguments {

@@ -118,6 +118,8 @@ pub struct DiskEntry {
 #[serde(deny_unknown_fields, default)]
 pub struct TlsTable {
     pub dir: PathBuf,
+    /// The folder of the cluster's CA, with which the node signs certificates.
+    pub ca: Option<PathBuf>,
     /// Whether plain text is refused, whatever the cluster's rules allow.
     pub require: bool,
     /// The networks whose hosts need no TLS.
@@ -127,7 +129,7 @@ pub struct TlsTable {
 }
 
 /// What a host's connection must be where TLS is required.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum HostsNeed {
     /// The connection has TLS.
@@ -139,7 +141,7 @@ pub enum HostsNeed {
 impl Default for TlsTable {
     fn default() -> Self {
         let (dir, hosts) = ("/etc/ballast/tls".into(), HostsNeed::Encrypted);
-        Self { dir, require: true, plain_hosts: Vec::new(), hosts }
+        Self { dir, ca: None, require: true, plain_hosts: Vec::new(), hosts }
     }
 }
 
@@ -297,6 +299,10 @@ pub enum ConfigError {
 
 impl ConfigFile {
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
+        Self::parse(&Self::read_text(path)?, path)
+    }
+
+    pub fn read_text(path: &Path) -> Result<String, ConfigError> {
         let mut bytes = Vec::new();
         // A device or a pipe does not tell its size.
         std::fs::File::open(path)
@@ -309,6 +315,11 @@ impl ConfigFile {
             path: path.to_owned(),
             line: bytes[..error.valid_up_to()].split(|&byte| byte == b'\n').count(),
         })?;
+        Ok(text.to_owned())
+    }
+
+    /// `path` is only for messages.
+    pub fn parse(text: &str, path: &Path) -> Result<Self, ConfigError> {
         toml::from_str(text).map_err(|problem| ConfigError::Malformed {
             path: path.to_owned(),
             hint: hint(text, &problem),

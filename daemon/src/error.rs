@@ -6,6 +6,7 @@ use std::sync::Arc;
 use ballast_node::error::StartNodeError;
 use ballast_node::offline::join::JoinError;
 use ballast_node::offline::recover::RecoverError;
+use ballast_secure::{CertificateError, TokenError};
 use thiserror::Error;
 
 use crate::config::ConfigError;
@@ -45,6 +46,20 @@ pub enum DaemonError {
          can only join. If that cluster is permanently lost, restart this node first"
     )]
     ClusterMet,
+    /// The node has lost its first pool, and its `join` may list only itself.
+    #[error(
+        "cannot create a cluster: this node has been in one, as the file `peers` beside its \
+         configuration shows. To give the node a new disk, see docs/guide/pools.md. If that whole \
+         cluster is permanently lost, move the configuration's directory away first"
+    )]
+    HasPeers,
+    /// `join`, `init` or `token` cannot go on.
+    #[error("{0}")]
+    SetUp(String),
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    #[error(transparent)]
+    Token(#[from] TokenError),
     /// The client of `cluster create` gave up before anything was formatted.
     #[error("no cluster was created: the caller stopped waiting")]
     CreationGivenUp,
@@ -89,6 +104,12 @@ pub enum DaemonError {
     /// The development cluster did not come up, or is not what the folder says.
     #[error("{0}")]
     Dev(String),
+}
+
+impl From<tonic::Status> for DaemonError {
+    fn from(status: tonic::Status) -> Self {
+        Self::SetUp(status.message().to_owned())
+    }
 }
 
 impl DaemonError {

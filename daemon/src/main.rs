@@ -22,17 +22,20 @@ mod limits;
 mod log_limit;
 mod logging;
 mod numbering;
+mod own_ca;
 mod pool;
 mod process;
 mod prometheus;
 mod recover;
 mod run;
 mod settings;
+mod setup;
 mod shard;
 mod shell;
 mod size;
 mod status;
 mod tls;
+mod tokens;
 mod vault;
 mod wipe;
 
@@ -48,6 +51,10 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 fn main() -> ExitCode {
     ballast_env::linux::keep_memory();
+    if let Err(error) = ballast_secure::Token::check_arguments() {
+        eprintln!("ballastd: {error}");
+        return ExitCode::from(2);
+    }
     let command = Cli::parse().command;
     if matches!(command, Command::Run(_) | Command::DevNode(_)) {
         // The first look at a disk starts a worker of io_uring, which must inherit this. The node
@@ -56,6 +63,9 @@ fn main() -> ExitCode {
     }
     let result = match command {
         Command::Run(arguments) => run::run(&arguments),
+        Command::Join(arguments) => setup::join(&arguments),
+        Command::Init(arguments) => setup::init(&arguments),
+        Command::Token(arguments) => tokens::run(&arguments),
         Command::Format(arguments) => format::run(&arguments),
         Command::Check(arguments) => check::run(&arguments),
         Command::Wipe(arguments) => wipe::run(&arguments),

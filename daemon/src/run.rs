@@ -17,6 +17,7 @@ use crate::descriptors::Shares;
 use crate::error::DaemonError;
 use crate::gate::Gate;
 use crate::joining::{self, Joining, disks};
+use crate::own_ca::OwnCa;
 use crate::prometheus::Metrics;
 use crate::settings::{Disk, Settings};
 use crate::shard::{self, Shard};
@@ -60,6 +61,7 @@ pub fn serve(mut settings: Settings) -> Result<(), DaemonError> {
     if settings.tls.is_some() {
         process::forbid_core_dumps();
     }
+    OwnCa::of(&settings).inspect(OwnCa::renew_at_start);
     settings.read_certificate()?;
     // Must run before any other thread starts.
     let (shares, warning) = Shares::of(&settings, process::allow_many_files());
@@ -86,7 +88,7 @@ pub fn serve(mut settings: Settings) -> Result<(), DaemonError> {
 }
 
 /// Runs `main` in a new runtime on this thread.
-pub fn block_on(main: impl Future<Output = Result<(), DaemonError>>) -> Result<(), DaemonError> {
+pub fn block_on<T>(main: impl Future<Output = Result<T, DaemonError>>) -> Result<T, DaemonError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(DaemonError::system("start the runtime"))?.block_on(main)
 }
@@ -153,6 +155,10 @@ async fn run_node(settings: Settings, shares: Shares, metrics: Metrics) -> Resul
     let server = ballast_control::server(daemon.clone(), security.clone());
     daemon.metrics.keep_up();
     daemon.metrics.follow_status(server.clone());
+    if let Some(own) = OwnCa::of(&settings) {
+        let daemon = daemon.clone();
+        tokio::spawn(own.follow(shards[0].clone(), move || daemon.node(), security.clone()));
+    }
     if let Some(listener) = http {
         tokio::spawn(http::serve(listener, daemon.clone(), server.clone()));
     }

@@ -50,6 +50,9 @@ const RETENTION_BYTES: RangeInclusive<u64> =
 /// The name of the pool's file in a `directory`.
 const POOL_FILE: &str = "pool";
 
+/// The file beside `tls.ca` that lists the peer addresses of the cluster's nodes.
+pub const PEERS_FILE: &str = "peers";
+
 /// How a missing pool is made.
 #[derive(Clone, Debug, Default)]
 pub struct NewPool {
@@ -86,10 +89,38 @@ impl Settings {
     /// Reads `path`, puts the flags over it and checks everything that can be checked without
     /// touching a disk or a port.
     pub fn load(path: &Path, overrides: &Overrides) -> Result<Self, ConfigError> {
-        let mut file = ConfigFile::read(path)?;
+        Self::at(ConfigFile::read(path)?, path, overrides)
+    }
+
+    /// The same for a file that is read already, or not written yet.
+    pub fn at(
+        mut file: ConfigFile,
+        path: &Path,
+        overrides: &Overrides,
+    ) -> Result<Self, ConfigError> {
         place(&mut file, path);
         apply(&mut file, overrides);
-        Self::check(file)
+        let mut settings = Self::check(file)?;
+        settings.add_known_peers();
+        Ok(settings)
+    }
+
+    /// Adds the addresses in [`PEERS_FILE`] to `join`, whose nodes may all have left since.
+    fn add_known_peers(&mut self) {
+        let ca = self.file.tls.as_ref().and_then(|tls| tls.ca.as_ref());
+        let text = ca.and_then(|ca| std::fs::read_to_string(ca.with_file_name(PEERS_FILE)).ok());
+        for peer in text.iter().flat_map(|text| text.lines()).filter_map(Address::parse_tcp) {
+            let joins = self.disks.iter_mut().map(|disk| &mut disk.config.join);
+            joins
+                .filter(|join| !join.is_empty() && !join.contains(&peer))
+                .for_each(|join| join.push(peer.clone()));
+        }
+    }
+
+    /// Where other machines reach this node's gRPC listener.
+    pub fn own_endpoint(&self) -> Option<String> {
+        let peer = self.first().own()?.peer_address.to_string();
+        ballast_control::reachable_endpoint(&self.first().grpc_listen.as_ref()?.to_string(), &peer)
     }
 
     pub fn check(file: ConfigFile) -> Result<Self, ConfigError> {
@@ -127,6 +158,7 @@ impl Settings {
         node.request_memory = request_memory(file.memory.requests, pools.len())?;
         node.read_cache = read_cache(file.memory.read_cache)?;
         let grpc = file.listen.grpc.as_ref().map(|address| &address.0);
+        node.grpc_listen = grpc.cloned();
         node.exposure = exposure(&node, grpc, allows_plain);
         if let Some(percent) = file.volumes.overcommit_percent {
             check_number("volumes.overcommit_percent", percent, 1..=OVERCOMMIT_PERCENT_MAX)?;
@@ -211,8 +243,8 @@ fn place(file: &mut ConfigFile, path: &Path) {
         file.disks.iter_mut().flat_map(|disk| disk.path.iter_mut().chain(&mut disk.directory));
     let pools = file.pool.iter_mut().chain(file.pools.iter_mut().flatten()).chain(disks);
     let vault = file.keys.vault.iter_mut().flat_map(Vault::paths_mut);
-    let secrets =
-        vault.chain([&mut file.keys.dir]).chain(file.tls.as_mut().map(|tls| &mut tls.dir));
+    let tls = file.tls.iter_mut().flat_map(|tls| tls.ca.iter_mut().chain([&mut tls.dir]));
+    let secrets = vault.chain([&mut file.keys.dir]).chain(tls);
     for path in pools.chain(&mut file.listen.local).chain(secrets) {
         if path != Path::new("") {
             *path = folder.join(&*path);
@@ -381,7 +413,7 @@ fn check_pools(key: &'static str, pools: Vec<PathBuf>) -> Result<Vec<PathBuf>, C
 }
 
 /// The canonical form of a path, as far as the path exists.
-fn real_path(path: &Path) -> PathBuf {
+pub fn real_path(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     path.canonicalize().unwrap_or_else(|_| {
         let folder = path.parent().and_then(|folder| folder.canonicalize().ok());
@@ -551,7 +583,7 @@ fn own_address(file: &ConfigFile, join: &[Address]) -> Result<Address, ConfigErr
 }
 
 /// The local address that packets to `peer` would come from, with the peer's port. Sends nothing.
-fn source_towards(peer: SocketAddr) -> Option<SocketAddr> {
+pub fn source_towards(peer: SocketAddr) -> Option<SocketAddr> {
     let any: IpAddr =
         if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;

@@ -10,6 +10,7 @@ use ballast_secure::{AUDIT, Certificates, Certified, Files, Role};
 use ipnet::IpNet;
 
 use crate::config::{ConfigError, ConfigFile, HostsNeed, TlsTable};
+use crate::process::wall_ms;
 
 /// The table `[tls]`, checked.
 #[derive(Clone, Debug)]
@@ -92,7 +93,7 @@ pub fn follow_renewals(security: Arc<Security>) {
                 tracing::info!(target: AUDIT, %identity, issued, expires, "certificate in use");
             }
             std::thread::sleep(Duration::from_secs(REREAD_SECONDS));
-            is_new = own.reread();
+            is_new = own.reread_at(wall_ms() / 1000);
             let problem = own.problem();
             if let Some(problem) = problem.as_ref().filter(|_| problem != told) {
                 tracing::warn!(

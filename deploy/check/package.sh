@@ -160,7 +160,8 @@ try_deb() {
     local node
     boot_debian
     follow install inside <<<y
-    inside systemd-analyze verify --man=no ballastd.service
+    inside systemd-analyze verify --man=no ballastd.service ballast-renew.timer
+    inside systemctl is-active ballast-renew.timer || fail "certificates would not be renewed"
     inside systemctl start ballastd
     unit_is ActiveState inactive || fail "it starts without a configuration"
     install -D /dev/null "$root$config"

@@ -41,6 +41,7 @@ const EXCEPTIONS: &[(&str, &[&str], Form)] = &[
     ("BlockOnReplica", &["crc"], Computed("crc_hex")),
     ("ClusterLevelResponse", &["next"], NullIfEmpty),
     ("Encryption", &["key_version"], NullIfEmpty),
+    ("EnrolledNode", &["ca_key", "nvme_keys"], Secret),
     ("FollowBackupsResponse", &["kept_as"], NullIfEmpty),
     ("GetStatusResponse", &["leader_node"], NullIfEmpty),
     ("GetStatusResponse", &["counts"], Computed("totals")),

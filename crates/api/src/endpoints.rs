@@ -25,7 +25,7 @@ const ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const ALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The port of an endpoint that names none: the one that the guide and the packages use.
-const DEFAULT_PORT: u16 = 7431;
+pub const DEFAULT_PORT: u16 = 7431;
 
 /// Largest accepted response, in bytes: the leases of a hundred thousand volumes. Volume lists are
 /// paged.

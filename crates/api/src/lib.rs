@@ -9,6 +9,7 @@
 pub mod client;
 mod connector;
 mod endpoints;
+pub mod enrolment;
 pub mod json;
 pub use ballast_block::names;
 mod probe;
@@ -17,7 +18,7 @@ pub mod rpc;
 mod timeout;
 
 pub use client::Client;
-pub use endpoints::EndpointError;
+pub use endpoints::{DEFAULT_PORT, EndpointError};
 pub use rpc::reason_of;
 pub use timeout::timeout_of;
 

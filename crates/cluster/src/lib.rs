@@ -46,7 +46,7 @@ pub use commands::snapshots::{
 pub use commands::volumes::{CreateVolume, SizeProblem, check_volume_name, check_volume_size};
 pub use commands::{
     Reply, ReplyError, backups, keys, leases, nodes, notices, pools, replay, replicas, requests,
-    security, snapshot_groups, snapshots, stops, trash, volumes,
+    security, snapshot_groups, snapshots, stops, tokens, trash, volumes,
 };
 pub use error::{Code, Error, Reason};
 pub use machine::{Command, CommandError};

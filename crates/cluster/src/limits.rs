@@ -76,6 +76,12 @@ pub const NOTICE_NAME_BYTES_MAX: usize = 96;
 /// Revoked identities, with the names of removed nodes. Each change of the state compares them.
 pub const REVOCATIONS_MAX: usize = 1000;
 
+/// Dropped CAs, which are never forgotten: a new CA every week for twenty years.
+pub const DISTRUSTED_CAS_MAX: usize = 1000;
+
+/// Recorded uses of join tokens. A token that has lost its record to newer ones is refused.
+pub const TOKEN_USES_MAX: usize = 1000;
+
 /// The bytes of small moves that the planner has in flight into a pool, and out of it. A large move
 /// runs alone, and repairs may take twice as much.
 pub const POOL_MOVE_BYTES_MAX: u64 = 256 << 20;

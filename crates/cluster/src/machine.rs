@@ -19,6 +19,7 @@ use crate::commands::security::RuleChange;
 use crate::commands::snapshot_groups::SnapshotGroupCommand;
 use crate::commands::snapshots::SnapshotCommand;
 use crate::commands::stops::StopCommand;
+use crate::commands::tokens::UseToken;
 use crate::commands::trash::TrashCommand;
 use crate::commands::volumes::VolumeCommand;
 use crate::commands::{Apply, Effect, Reply};
@@ -99,6 +100,7 @@ commands! {
     Cluster(ClusterCommand),
     Notice(Notice),
     Security(RuleChange),
+    UseToken(UseToken),
     Key(KeyCommand),
     Trash(TrashCommand),
     Backup(Box<BackupCommand>),

@@ -11,6 +11,7 @@ use ballast_cluster::security::SecurityError;
 use ballast_cluster::snapshot_groups::SnapshotGroupError;
 use ballast_cluster::snapshots::SnapshotError;
 use ballast_cluster::stops::StopError;
+use ballast_cluster::tokens::TokenError;
 use ballast_cluster::trash::TrashError;
 use ballast_cluster::volumes::{PlacementError, VolumeCommandError, VolumeError};
 use ballast_cluster::{Code, Coded, Error, LevelError, Reply};
@@ -33,6 +34,7 @@ fn reasons_are_unique_and_keep_their_codes() {
         SnapshotError::REASONS,
         SnapshotGroupError::REASONS,
         StopError::REASONS,
+        TokenError::REASONS,
         TrashError::REASONS,
         VolumeCommandError::REASONS,
         VolumeError::REASONS,

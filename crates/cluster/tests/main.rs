@@ -36,6 +36,7 @@ mod snapshot_properties;
 mod snapshots;
 mod standbys;
 mod stops;
+mod tokens;
 mod trash;
 mod verifying;
 mod volumes;

@@ -2,7 +2,7 @@
 
 use ballast_cluster::limits::REVOCATIONS_MAX;
 use ballast_cluster::notices::Event;
-use ballast_cluster::security::{Revocation, RuleChange, Traffic};
+use ballast_cluster::security::{Distrust, Revocation, RuleChange, Traffic};
 use ballast_cluster::{ClusterState, Code, Command};
 
 use crate::common::refused;
@@ -30,6 +30,34 @@ fn a_late_command_undoes_no_later_one() {
     assert!(!bars_after(revoke("host/a", 5)));
     assert!(bars_after(revoke("host/a", 9)));
     assert!(bars_after(readmit("host/a", 5, 1)));
+}
+
+#[test]
+fn a_readmitted_key_is_the_only_one_and_a_dropped_ca_stays_dropped() {
+    let mut state = with_rewrites(3);
+    let only = |revoked_at_ms| {
+        let (identity, key) = ("host/a".into(), "new".into());
+        Command::from(RuleChange::ReadmitKey { identity, revoked_at_ms, key })
+    };
+    let revocation = Revocation { at_ms: 12, readmitted_from: Some(1) };
+    let void = RuleChange::Revoke { identity: "host/a".into(), revocation }.into();
+    for (command, admits) in [
+        (revoke("host/a", 5), false),
+        (only(5), true),
+        (revoke("host/a", 5), true),
+        (revoke("host/a", 9), false),
+        (only(5), false),
+        (only(9), true),
+        (void, false),
+    ] {
+        state.apply(command);
+        assert_eq!(state.security().admits("host/a", "new", 0), admits);
+        assert!(!state.security().admits("host/a", "stolen", u64::MAX));
+    }
+    for degree in [Distrust::Dropped, Distrust::Retired] {
+        state.apply(RuleChange::Distrust { ca: "old".into(), degree }.into());
+        assert!(state.security().distrusts("old", Distrust::Dropped));
+    }
 }
 
 #[test]

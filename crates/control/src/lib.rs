@@ -13,9 +13,11 @@
 //! | `report` | the cluster's state with the nodes' reports, which the views are made from |
 //! | `control` | a shard's access to the cluster: lookups, proposals, waits |
 
+mod authorities;
 pub mod backups;
 pub mod changed_blocks;
 mod control;
+mod enrolment;
 pub mod error;
 mod events;
 #[cfg(test)]
@@ -55,6 +57,8 @@ use crate::error::Result;
 use crate::server::{Process, Route, Routed};
 
 pub use crate::control::{Control, Node, READY_MAX};
+pub use crate::enrolment::{reachable_endpoint, with_host_of};
+pub use crate::security::Admitted;
 pub use crate::server::Server;
 
 macro_rules! routes {

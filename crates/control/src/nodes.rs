@@ -8,7 +8,7 @@ use ballast_api::{rpc, v1 as api};
 use ballast_block::{GroupId, NodeId};
 use ballast_cluster::health::{AbandonError, Observation, Shortfall};
 use ballast_cluster::nodes::{self, Duty, RosterCommand};
-use ballast_cluster::security::{SecurityError, identity_of_node};
+use ballast_cluster::security::{Distrust, SecurityError, identity_of_node};
 use ballast_cluster::stops::{self, StopCommand};
 use ballast_cluster::volumes::handle;
 use ballast_cluster::{Code, Coded, Node, NodeState, Pool, PoolState};
@@ -328,6 +328,9 @@ impl Control {
             return Err(SecurityError::TooManyRevocations.into());
         }
         self.decide(RosterCommand::Leave { node, dead: dead.is_some() }).await?;
+        if dead.is_some() {
+            self.distrust_own_cas(Distrust::LeftBehind).await?;
+        }
         let is_removed = self.until(patience, |state| nodes::is_removed(state, node));
         // This node may hear of its own removal only by being refused.
         let mut stopping = self.stopping.subscribe();

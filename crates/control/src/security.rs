@@ -7,12 +7,13 @@ use std::time::Duration;
 use ballast_api::{rpc, v1 as api};
 use ballast_cluster::Coded;
 use ballast_cluster::health::SecurityV1;
-use ballast_cluster::security::{Revocation, RuleChange, Traffic};
+use ballast_cluster::security::{Distrust, FINGERPRINTS_LEVEL, Revocation, RuleChange, Traffic};
 use ballast_node::admin::security::Subsystem;
 use ballast_node::security::Caller;
-use ballast_secure::{AUDIT, Identity, Role};
+use ballast_secure::{AUDIT, Fingerprint, Identity, Role};
 
-use crate::control::Control;
+use crate::authorities::dropped_cas;
+use crate::control::{Control, given};
 use crate::error::{Result, invalid};
 use crate::report::StatusReport;
 use crate::server::{ADMINS, Audit, Context, HOSTS, Handler, Needs, READERS};
@@ -29,6 +30,12 @@ pub enum SecurityCallError {
          node. See `ballastctl node ok-to-stop {0}`, or use --force"
     )]
     NodeNeeded(String),
+    #[error(
+        "cannot readmit {0} without its new key: give the fingerprint that `ballastctl cluster \
+         issue` or `ballastctl login` has printed, with --key. A date would readmit a stolen \
+         certificate whose issuer's clock was ahead"
+    )]
+    ReadmissionNeedsKey(Identity),
     #[error(
         "lease secrets are not sent without TLS: use --tls-dir, or run the command as root on a \
          node"
@@ -50,28 +57,35 @@ impl Handler for rpc::GetSecurity {
 
 fn rules(seen: &StatusReport, caller: String) -> api::GetSecurityResponse {
     let node = |node: &ballast_cluster::Node| {
-        let SecurityV1 { certificate, requires, plain_hosts, plain, .. } =
-            report_of(seen, node.id).unwrap_or_default();
+        let SecurityV1 {
+            certificate, requires, plain_hosts, plain, trusted, issuer, signer, ..
+        } = report_of(seen, node.id).unwrap_or_default();
         api::NodeSecurity {
             node: node.name.clone(),
             answers: seen.node_report(node.id).is_some(),
             expires_at_ms: certificate.map(|certificate| certificate.expires.saturating_mul(1000)),
+            begins_at_ms: certificate.map(|certificate| certificate.issued.saturating_mul(1000)),
+            trusted_cas: trusted,
+            issuer,
+            signer,
             requires,
             plain_hosts,
             plain: plain.into_iter().map(|(traffic, usage)| (traffic, usage.connections)).collect(),
         }
     };
+    let rules = seen.state.security();
     let revocation = |(identity, revocation): (&String, &Revocation)| api::Revocation {
         identity: identity.clone(),
         at_ms: revocation.at_ms,
         readmitted_from_ms: revocation.readmitted_from.map(|second| second.saturating_mul(1000)),
+        readmitted_key: rules.admitted_keys.get(identity).cloned().unwrap_or_default(),
     };
-    let rules = seen.state.security();
     api::GetSecurityResponse {
         required: rules.required.iter().map(Traffic::to_string).collect(),
         nodes: seen.state.nodes().map(node).collect(),
         revocations: rules.revoked.iter().map(revocation).collect(),
         caller,
+        dropped_cas: dropped_cas(rules),
     }
 }
 
@@ -126,6 +140,12 @@ impl Handler for rpc::Revoke {
             }
         }
         cx.revoke(&identity).await?;
+        if identity.role() == Role::Node {
+            let is_member = cx.state().nodes().any(|node| node.name == identity.name());
+            if is_member || cx.state().has_enrolled(&identity.to_string()) {
+                cx.distrust_own_cas(Distrust::Exposed).await?;
+            }
+        }
         Ok(api::RevokeResponse {})
     }
 }
@@ -139,7 +159,12 @@ impl Handler for rpc::Readmit {
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
         let identity = request.identity.parse().map_err(invalid)?;
-        let was_revoked = cx.readmit(&identity, request.since_ms.map(|ms| ms / 1000)).await?;
+        let admitted = match (given(&request.key), request.since_ms) {
+            (Some(_), Some(_)) => return Err(invalid("give either a key or a date")),
+            (Some(key), None) => Some(Admitted::Key(key.parse().map_err(invalid)?)),
+            (None, since_ms) => since_ms.map(|ms| Admitted::Since(ms / 1000)),
+        };
+        let was_revoked = cx.readmit(&identity, admitted).await?;
         cx.audit.set_changed(was_revoked);
         Ok(api::ReadmitResponse { was_revoked })
     }
@@ -189,16 +214,32 @@ impl Control {
         Ok(())
     }
 
-    /// Lets the certificates of a revoked identity count that were issued from the second `since`
-    /// on, by default those after the revocation. Returns whether it was revoked.
-    pub async fn readmit(&self, identity: &Identity, since: Option<u64>) -> Result<bool> {
+    /// Lets some certificates of a revoked identity count. Returns whether it was revoked.
+    pub async fn readmit(&self, identity: &Identity, admitted: Option<Admitted>) -> Result<bool> {
         self.read_barrier().await?;
-        let identity = identity.to_string();
-        let known = self.state().security().revoked.get(&identity).copied();
+        let name = identity.to_string();
+        let known = self.state().security().revoked.get(&name).copied();
         let Some(known) = known else { return Ok(false) };
-        let from = since.or(known.readmitted_from).unwrap_or(known.next_second());
-        let readmit = RuleChange::Readmit { identity, revoked_at_ms: known.at_ms, from };
-        self.decide(readmit).await?;
+        let revoked_at_ms = known.at_ms;
+        let since = |from| RuleChange::Readmit { identity: name.clone(), revoked_at_ms, from };
+        let change = match admitted {
+            Some(Admitted::Key(key)) => {
+                RuleChange::ReadmitKey { identity: name, revoked_at_ms, key: key.to_string() }
+            }
+            Some(Admitted::Since(second)) => since(second),
+            None if !self.state().security().bars(&name) => return Ok(true),
+            None if self.state().level() < FINGERPRINTS_LEVEL => since(known.next_second()),
+            None => return Err(SecurityCallError::ReadmissionNeedsKey(identity.clone()).into()),
+        };
+        self.decide(change).await?;
         Ok(true)
     }
+}
+
+/// Which certificates of a revoked identity count again.
+#[derive(Clone, Copy, Debug)]
+pub enum Admitted {
+    Key(Fingerprint),
+    /// Those issued from this second on, counted from 1970.
+    Since(u64),
 }

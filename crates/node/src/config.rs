@@ -69,6 +69,8 @@ pub struct NodeConfig {
     pub security: Arc<Security>,
     /// Which listeners other machines can reach, for the node's report.
     pub exposure: ExposureV1,
+    /// Where the process listens for gRPC, for the node's report.
+    pub grpc_listen: Option<Address>,
     /// The wrapping keys, which all shards of a process share too.
     pub keys: Arc<Keyring>,
     pub nbd_connections: usize,
@@ -115,6 +117,7 @@ impl NodeConfig {
             move_rate_min: MOVE_RATE_MIN,
             peer_listen: None,
             exposure: ExposureV1::default(),
+            grpc_listen: None,
             nbd_listen: Vec::new(),
             nvme_listen: None,
             security: Arc::default(),

@@ -15,11 +15,14 @@ use std::{fmt, io};
 use ballast_block::show::show_seconds;
 use ballast_block::{Epoch, GroupId, VolumeId};
 use ballast_cluster::health::{DatesV1, PlainV1, SecurityV1};
-use ballast_cluster::security::{Rules, Traffic};
+use ballast_cluster::security::{Distrust, Rules, Traffic};
 use ballast_cluster::{ClusterState, Lease, LeaseOwner};
 use ballast_env::network::Address;
 use ballast_env::{AnyStream, Env};
-use ballast_secure::{AUDIT, Certificates, Certified, Identity, Profile, Role, Secured, TlsError};
+use ballast_secure::{
+    AUDIT, Authority, CertificateError, Certificates, Certified, Fingerprint, Grant, Identity,
+    Profile, Role, Secured, TlsError,
+};
 use futures_util::task::AtomicWaker;
 use ipnet::IpNet;
 use thiserror::Error;
@@ -41,6 +44,13 @@ pub struct TlsConfig {
     pub plain_hosts: Vec<IpNet>,
     /// Whether an NVMe host may prove itself by its lease's secret where TLS is required.
     pub takes_secrets: bool,
+}
+
+/// What a node with `tls.ca` needs to enrol other machines.
+pub struct Signer {
+    pub authority: Authority,
+    /// The files of the key `nvme` by their names, which new nodes get if hosts may use secrets.
+    pub nvme_keys: BTreeMap<String, Vec<u8>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,6 +132,23 @@ pub enum Denial {
     )]
     Void(Identity),
     #[error(
+        "{0} was revoked, and only one other key was readmitted. Renew that key's certificate with \
+         `ballastctl cluster issue --keep-key`, or see `ballastctl cluster readmit`"
+    )]
+    OtherKey(Identity),
+    #[error(
+        "the certificate of {0} is from the CA {1}, which the cluster has dropped. Get a \
+         certificate from the present CA"
+    )]
+    CaDropped(Identity, Fingerprint),
+    #[error("{0} is revoked. Create a new token")]
+    TokenRevoked(Identity),
+    #[error(
+        "{0} expired {ago} ago by this node's clock. Create a new token",
+        ago = show_seconds(*.1)
+    )]
+    TokenExpired(Identity, u64),
+    #[error(
         "the certificate of {0} has expired ({ago} ago by this node's clock). Issue a new \
          certificate. Root on a storage node needs no certificate",
         ago = show_seconds(*.1)
@@ -170,6 +197,12 @@ pub fn check_dates(certified: &Certified, now_ms: u64) -> Result<(), Denial> {
     let (now, identity) = (now_ms / 1000, || certified.identity.clone());
     match certified.is_valid_at(now) {
         true => Ok(()),
+        false
+            if now > certified.expires
+                && let Some(grant) = Grant::of(&certified.identity) =>
+        {
+            Err(Denial::TokenExpired(grant.short_identity(), now - certified.expires))
+        }
         false if now > certified.expires => {
             Err(Denial::Expired(identity(), now - certified.expires))
         }
@@ -185,6 +218,32 @@ fn check_expiry(caller: &Caller, now_ms: u64) -> Result<(), Denial> {
         }
         _ => Ok(()),
     }
+}
+
+/// Refuses a certificate that the cluster has withdrawn, by its CA, its identity or its key.
+fn check_is_admitted(rules: &Rules, certified: &Certified) -> Result<(), Denial> {
+    let Certified { identity, issuer, key, issued, is_renewable, .. } = certified;
+    if rules.distrusts(&issuer.to_string(), Distrust::Dropped) {
+        return Err(Denial::CaDropped(identity.clone(), *issuer));
+    }
+    if let Some(token) = Grant::of(identity).map(|grant| grant.short_identity())
+        && rules.bars(&token.to_string())
+    {
+        return Err(Denial::TokenRevoked(token));
+    }
+    // A node's two certificates have one key, so they stand and fall together.
+    let node = identity.node_of_admin().filter(|_| *is_renewable);
+    for identity in [identity].into_iter().chain(&node) {
+        let name = identity.to_string();
+        let denial = match rules.admitted_keys.contains_key(&name) {
+            _ if rules.admits(&name, &key.to_string(), *issued) => continue,
+            true => Denial::OtherKey,
+            false if rules.bars(&name) => Denial::Revoked,
+            false => Denial::Void,
+        };
+        return Err(denial(identity.clone()));
+    }
+    Ok(())
 }
 
 /// Whether the lease may be one that this certificate has taken for a device of its own. It goes by
@@ -210,6 +269,7 @@ pub struct Security {
 #[derive(Default)]
 struct State {
     rules: Rules,
+    signer: Option<Arc<Signer>>,
     passes: BTreeMap<u64, Arc<Holder>>,
     last_pass: u64,
 }
@@ -250,6 +310,18 @@ impl Security {
 
     pub fn certificates(&self) -> Option<&Certificates> {
         self.tls.as_ref().map(|tls| &*tls.certificates)
+    }
+
+    pub fn tls(&self) -> Option<&TlsConfig> {
+        self.tls.as_ref()
+    }
+
+    pub fn signer(&self) -> Option<Arc<Signer>> {
+        self.state().signer.clone()
+    }
+
+    pub fn set_signer(&self, signer: Option<Signer>) {
+        self.state().signer = signer.map(Arc::new);
     }
 
     /// Takes the cluster's rules, and withdraws the passes of those whom they keep out.
@@ -314,10 +386,9 @@ impl Security {
     }
 
     fn judge(&self, rules: &Rules, traffic: Traffic, caller: &Caller) -> Result<(), Denial> {
-        let (identity, issued) = match caller {
-            Caller::Certified(certified) => (&certified.identity, certified.issued),
-            // A secret has no date. It ends with its lease.
-            Caller::Authenticated(identity) => (identity, u64::MAX),
+        let identity = match caller {
+            Caller::Certified(certified) => &certified.identity,
+            Caller::Authenticated(identity) => identity,
             Caller::Plain(ip)
                 if self.is_required(rules, traffic) && !self.is_excused(traffic, *ip) =>
             {
@@ -333,10 +404,10 @@ impl Security {
             (Traffic::Peers, _) => return Err(Denial::NoNode(identity.clone())),
             (Traffic::Hosts, _) => return Err(Denial::NoHost(identity.clone())),
         }
-        match rules.revoked.get(&identity.to_string()).map(|revocation| revocation.readmitted_from)
-        {
-            Some(None) => Err(Denial::Revoked(identity.clone())),
-            Some(Some(from)) if issued < from => Err(Denial::Void(identity.clone())),
+        match caller {
+            Caller::Certified(certified) => check_is_admitted(rules, certified),
+            // A secret has neither a date nor a key. It ends with its lease.
+            _ if rules.bars(&identity.to_string()) => Err(Denial::Revoked(identity.clone())),
             _ => Ok(()),
         }
     }
@@ -475,7 +546,14 @@ impl Security {
         if let Some(TlsConfig { certificates, require, plain_hosts, takes_secrets }) = &self.tls {
             report.takes_secrets = *takes_secrets;
             (report.certificate, report.requires) = (Some(dates(&certificates.own())), *require);
-            report.problem = certificates.problem().map_or_default(|problem| problem.to_string());
+            match certificates.problem() {
+                Some(CertificateError::NotBegun(second)) => report.next_begins = Some(second),
+                problem => report.problem = problem.map_or_default(|problem| problem.to_string()),
+            }
+            report.trusted = certificates.trusted().iter().map(ToString::to_string).collect();
+            report.issuer = certificates.own().issuer.to_string();
+            let signer = self.signer().map(|signer| signer.authority.fingerprint());
+            report.signer = signer.map_or_default(|ca| ca.to_string());
             report.plain_hosts = plain_hosts.iter().map(IpNet::to_string).collect();
         }
         let state = self.state();
@@ -490,7 +568,11 @@ impl Security {
                     note_plain(report.plain.entry(traffic.to_string()).or_default(), *ip);
                 }
                 // A link outlives renewals, and each node reports its own.
-                Caller::Certified(certified) if *traffic == Traffic::Admin => due.push(certified),
+                Caller::Certified(certified)
+                    if *traffic == Traffic::Admin && caller.role() != Role::Token =>
+                {
+                    due.push(certified)
+                }
                 _ => {}
             }
         }

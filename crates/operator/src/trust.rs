@@ -118,7 +118,7 @@ mod tests {
         let (cluster, new) = (ClusterId::from_bytes([cluster; 16]), || Key::generate().unwrap());
         let authority = Authority::new(cluster, new(), NOW).unwrap();
         let identity = "node/a".parse().unwrap();
-        let order = Order { identity, addresses: Vec::new(), issued: NOW, lifetime: LIFETIME };
+        let order = Order::new(identity, NOW, LIFETIME);
         let files = authority.issue(&order, &new()).unwrap();
         (authority, files)
     }

@@ -1,9 +1,10 @@
-//! A cluster's CA, which signs certificates. No node ever has its key.
+//! A cluster's CA, which signs certificates.
 
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use aws_lc_rs::hmac;
 use ballast_block::ClusterId;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -16,10 +17,12 @@ use webpki::EndEntityCert;
 use zeroize::Zeroizing;
 
 use crate::certificates::parse;
-use crate::files::{self, AUTHORITY_KEY, CertificateError, Files, TRUST};
-use crate::identity::{Identity, Role, cluster_uri, split_uri};
+use crate::files::{self, AUTHORITY_KEY, CertificateError, Files, Folder, TRUST};
+use crate::fingerprint::Fingerprint;
+use crate::identity::{Identity, RENEWABLE_URI, Role, cluster_uri, split_uri};
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::pem;
+use crate::trust::Trust;
 
 const DAY: u64 = 24 * 3600;
 
@@ -28,6 +31,14 @@ const COMMON_NAME_CHARS: usize = 64;
 
 /// Lifetime of a CA's own certificate, in days. Only other programs' TLS libraries check it.
 const AUTHORITY_DAYS: u64 = 30 * 365;
+
+/// Lifetime of a certificate that renews itself.
+const RENEWABLE_LIFETIME: Duration = Duration::from_secs(365 * DAY);
+
+/// How far such a certificate is dated back, in seconds, for clients whose clocks are behind.
+const BACKDATING_SECONDS: u64 = 3600;
+
+const ENROLMENT_KEY: &str = ".enrolment-key.pem";
 
 fn not_made(error: rcgen::Error) -> CertificateError {
     CertificateError::NotMade(error.to_string())
@@ -48,6 +59,45 @@ impl Key {
         KeyPair::try_from(der).map(|key| Self(Zeroizing::new(key))).map_err(not_made)
     }
 
+    /// From the text of a file `key.pem`.
+    pub fn from_pem(text: &[u8]) -> Result<Self, CertificateError> {
+        let key = pem::private_key(text).map_err(|error| CertificateError::Pem(files::KEY, error));
+        KeyPair::try_from(&*Zeroizing::new(key?))
+            .map(|key| Self(Zeroizing::new(key)))
+            .map_err(not_made)
+    }
+
+    pub fn fingerprint(&self) -> Fingerprint {
+        Fingerprint::of(&self.0.subject_public_key_info())
+    }
+
+    /// The fingerprint of the key in a signing request.
+    pub fn fingerprint_in(request: &[u8]) -> Result<Fingerprint, CertificateError> {
+        let key = PublicKey::in_request(request).ok_or(CertificateError::NoRequest)?;
+        Ok(Fingerprint::of(&key.subject_public_key_info()))
+    }
+
+    /// A value that only this key's holder can compute. It tells the holder's repeated enrolment
+    /// from that of a stranger who has seen the public key.
+    pub fn enrolment_secret(&self, token: u64) -> Vec<u8> {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, self.0.serialized_der());
+        hmac::sign(&key, &token.to_le_bytes()).as_ref().to_vec()
+    }
+
+    /// The key that a machine enrols with a token. It is stored before its first use, so that a
+    /// repeated command has the same key, and is new for every token.
+    pub fn for_token(folder: &Folder, token: u64) -> Result<Self, CertificateError> {
+        let head = format!("# For token/{token:016x}\n");
+        if let Some(text) =
+            folder.read(ENROLMENT_KEY)?.filter(|text| text.starts_with(head.as_bytes()))
+        {
+            return Self::from_pem(&text);
+        }
+        let key = Self::generate()?;
+        folder.write(ENROLMENT_KEY, &Zeroizing::new([head.as_bytes(), &key.pem()].concat()))?;
+        Ok(key)
+    }
+
     /// A signing request for it, as PEM.
     pub fn request(&self) -> Result<Vec<u8>, CertificateError> {
         let request = named("Ballast".to_owned()).serialize_request(&*self.0);
@@ -65,9 +115,25 @@ pub struct Order {
     pub identity: Identity,
     /// Further names and IP addresses of a node, for clients that check the one they have called.
     pub addresses: Vec<String>,
-    /// Its first second, counted from 1970. Revocations go by it, so it must not be dated back.
+    /// Its first second, counted from 1970.
     pub issued: u64,
     pub lifetime: Duration,
+    /// See [`crate::Certified::is_renewable`].
+    pub is_renewable: bool,
+}
+
+impl Order {
+    /// For a certificate that only its issuer can renew. A readmission by date goes by `issued`, so
+    /// such a certificate must not be dated back.
+    pub fn new(identity: Identity, issued: u64, lifetime: Duration) -> Self {
+        Self { identity, addresses: Vec::new(), issued, lifetime, is_renewable: false }
+    }
+
+    /// For a certificate that renews itself, at the second `now`.
+    pub fn renewable(identity: Identity, now: u64) -> Self {
+        let issued = now.saturating_sub(BACKDATING_SECONDS);
+        Self { is_renewable: true, ..Self::new(identity, issued, RENEWABLE_LIFETIME) }
+    }
 }
 
 pub struct Authority {
@@ -101,11 +167,11 @@ impl Authority {
 
     /// From the texts of its two files; `None` if they are no CA's.
     pub fn from_pem(certificate: Vec<u8>, key: &[u8]) -> Option<Self> {
+        Trust::from_pem(&certificate).ok()?;
         let first = parse(&certificate, TRUST).ok()?.swap_remove(0);
         let cluster =
             EndEntityCert::try_from(&first).ok()?.valid_uri_names().find_map(split_uri)?.0;
-        let key = KeyPair::try_from(&pem::private_key(key).ok()?).ok()?;
-        Some(Self { cluster, key: Key(Zeroizing::new(key)), certificate })
+        Some(Self { cluster, key: Key::from_pem(key).ok()?, certificate })
     }
 
     /// Its key, for whoever stores it elsewhere than in a folder.
@@ -126,6 +192,26 @@ impl Authority {
         files::make_folder(folder)?;
         files::replace(folder, AUTHORITY_KEY, &self.key.pem())?;
         files::replace(folder, TRUST, &self.certificate)
+    }
+
+    /// Puts it in the place of the CA that a folder may have. A crash leaves the folder with the
+    /// old CA, with this one, or missing.
+    pub fn install(&self, folder: &Path) -> Result<(), CertificateError> {
+        files::replace_folder(folder, |draft| self.write(draft))
+    }
+
+    /// Deletes the folder of a CA.
+    pub fn delete(folder: &Path) -> Result<(), CertificateError> {
+        files::remove_folder(folder)
+    }
+
+    pub fn fingerprint(&self) -> Fingerprint {
+        self.key.fingerprint()
+    }
+
+    /// Its certificate as a list of CAs.
+    pub fn trust(&self) -> Trust {
+        Trust::from_pem(&self.certificate).expect("the certificate was checked or made here")
     }
 
     pub fn cluster(&self) -> ClusterId {
@@ -154,12 +240,15 @@ impl Authority {
     }
 
     fn sign(&self, order: &Order, key: &impl PublicKeyData) -> Result<Vec<u8>, CertificateError> {
-        let Order { identity, addresses, issued, lifetime } = order;
+        let Order { identity, addresses, issued, lifetime, is_renewable } = order;
         let mut params = named(identity.to_string().chars().take(COMMON_NAME_CHARS).collect());
         set_dates(&mut params, *issued, *lifetime);
         params.use_authority_key_identifier_extension = true;
         params.is_ca = IsCa::ExplicitNoCa;
         params.subject_alt_names = vec![uri(identity.uri(self.cluster))?];
+        if *is_renewable {
+            params.subject_alt_names.push(uri(RENEWABLE_URI.to_owned())?);
+        }
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         if identity.role() == Role::Node {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
@@ -250,13 +339,15 @@ mod tests {
         let new = || Key::generate().unwrap();
         let authority = Authority::new(ClusterId::from_bytes([1; 16]), new(), DAY).unwrap();
         let (identity, lifetime) = ("host/a".parse().unwrap(), Duration::from_secs(DAY));
-        let (order, key) =
-            (Order { identity, addresses: Vec::new(), issued: DAY, lifetime }, new());
+        let (order, key) = (Order::new(identity, DAY, lifetime), new());
         let request = key.request().unwrap();
         let chain = authority.answer(&order, &request).unwrap();
         let with =
             |key: &Key| Files::new(authority.certificate().to_vec(), chain.clone(), key.pem());
-        assert_eq!(with(&key).certified().unwrap().identity, order.identity);
+        let certified = with(&key).certified().unwrap();
+        assert_eq!((&certified.identity, certified.is_renewable), (&order.identity, false));
+        assert_eq!((certified.key, certified.issuer), (key.fingerprint(), authority.fingerprint()));
+        assert_eq!(Key::fingerprint_in(&request), Ok(key.fingerprint()));
         assert_matches!(with(&new()).certified(), Err(CertificateError::KeyDiffers(_)));
         let other = Key(Zeroizing::new(KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap()));
         for wrong in [&other.request().unwrap(), &request[..100], &chain, &request.repeat(100)] {

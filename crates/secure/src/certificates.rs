@@ -16,9 +16,11 @@ use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ServerConfig, SupportedCipherSuite, Tls13CipherSuite};
 use webpki::{EndEntityCert, KeyUsage};
 
-use crate::files::{CHAIN, CertificateError, Files, KEY, TRUST};
+use crate::files::{CHAIN, CertificateError, Files, KEY};
+use crate::fingerprint::Fingerprint;
 use crate::identity::{Certified, Identity, Role};
-use crate::pem::{self, PemError};
+use crate::pem;
+use crate::trust::Trust;
 use crate::verifier::{self, Verifier};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,8 +47,15 @@ struct State {
 
 struct Loaded {
     own: Certified,
-    general: (Arc<ClientConfig>, Arc<ServerConfig>),
-    host: (Arc<ClientConfig>, Arc<ServerConfig>),
+    general: Configs,
+    host: Configs,
+}
+
+#[derive(Clone)]
+pub(crate) struct Configs {
+    pub(crate) client: Arc<ClientConfig>,
+    pub(crate) server: Arc<ServerConfig>,
+    pub(crate) verifier: Arc<Verifier>,
 }
 
 impl fmt::Debug for Certificates {
@@ -95,6 +104,11 @@ impl Certificates {
         self.state().loaded.own.clone()
     }
 
+    /// The CAs in use, in the order of their file.
+    pub fn trusted(&self) -> Vec<Fingerprint> {
+        self.state().loaded.general.verifier.anchors.iter().map(Fingerprint::of_anchor).collect()
+    }
+
     /// Why the newest files are not in use, if they are not.
     pub fn problem(&self) -> Option<CertificateError> {
         self.state().problem.clone()
@@ -103,6 +117,17 @@ impl Certificates {
     /// Takes the folder's files if they have changed and fit. Returns whether it has.
     pub fn reread(&self) -> bool {
         self.folder().is_some_and(|folder| self.renew(Files::read(folder)))
+    }
+
+    /// [`Self::reread`] for a server, which keeps a certificate that has begun at the second `now`
+    /// until the new one has too. Other programs' TLS libraries check a server's dates.
+    pub fn reread_at(&self, now: u64) -> bool {
+        let has_begun = self.own().issued <= now;
+        let begun = |files: Files| match files.certified()?.issued {
+            issued if issued > now && has_begun => Err(CertificateError::NotBegun(issued)),
+            _ => Ok(files),
+        };
+        self.folder().is_some_and(|folder| self.renew(Files::read(folder).and_then(begun)))
     }
 
     /// Uses these files for new connections if they are new and fit. Returns whether it does.
@@ -136,7 +161,7 @@ impl Certificates {
         }
     }
 
-    pub(crate) fn configs(&self, profile: Profile) -> (Arc<ClientConfig>, Arc<ServerConfig>) {
+    pub(crate) fn configs(&self, profile: Profile) -> Configs {
         let loaded = &self.state().loaded;
         match profile {
             Profile::General => loaded.general.clone(),
@@ -172,22 +197,19 @@ fn put_leaf_first(
 impl Loaded {
     fn of(files: &Files, provider: &CryptoProvider) -> Result<Self, CertificateError> {
         let unproven = |why: verifier::Unproven| CertificateError::Unproven(why.to_string());
-        let (trust, mut chain) = (parse(&files.trust, TRUST)?, parse(&files.chain, CHAIN)?);
+        let anchors = Trust::from_pem(&files.trust)?.anchors();
+        let mut chain = parse(&files.chain, CHAIN)?;
         let key =
             pem::private_key(&files.key).map_err(|error| CertificateError::Pem(KEY, error))?;
         // Without such a certificate, the checks below say what is wrong.
         put_leaf_first(&mut chain, &key, provider);
-        let anchor = |ca| webpki::anchor_from_trusted_cert(ca).map(|anchor| anchor.to_owned()).ok();
-        let anchors = trust.iter().map(anchor).collect::<Option<_>>();
-        let anchors =
-            anchors.ok_or(CertificateError::Pem(TRUST, PemError::Invalid("CA certificate")))?;
         let own = verifier::read(&chain[0]).map_err(unproven)?;
         let algorithms = provider.signature_verification_algorithms;
         let verifier = Arc::new(Verifier { cluster: own.cluster, anchors, algorithms });
         let serves = (own.identity.role() == Role::Node).then_some(KeyUsage::server_auth());
-        for usage in serves.into_iter().chain([KeyUsage::client_auth()]) {
-            verifier.verify(&chain[0], &chain[1..], usage).map_err(unproven)?;
-        }
+        let verify = |usage| verifier.verify(&chain[0], &chain[1..], usage).map_err(unproven);
+        serves.map(verify).transpose()?;
+        let own = verify(KeyUsage::client_auth())?;
         let pair = CertifiedKey::from_der(chain, key, provider);
         let pair = pair.map_err(|error| CertificateError::KeyDiffers(error.to_string()))?;
         let pair = Arc::new(SingleCertAndKey::from(pair));
@@ -225,7 +247,7 @@ fn configs(
     provider: &CryptoProvider,
     verifier: &Arc<Verifier>,
     pair: &Arc<SingleCertAndKey>,
-) -> (Arc<ClientConfig>, Arc<ServerConfig>) {
+) -> Configs {
     use aws_lc_rs::cipher_suite::{TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384};
     let cipher_suites = match profile {
         Profile::General => vec![TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384],
@@ -251,5 +273,5 @@ fn configs(
         // gRPC's own libraries insist on it.
         server.alpn_protocols = vec![b"h2".to_vec()];
     }
-    (Arc::new(client), Arc::new(server))
+    Configs { client: Arc::new(client), server: Arc::new(server), verifier: verifier.clone() }
 }

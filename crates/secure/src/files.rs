@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
+use crate::identity::IdentityError;
 use crate::limits::FILE_BYTES_MAX;
 use crate::pem::PemError;
 use crate::text::decode_text;
@@ -56,6 +57,10 @@ pub enum CertificateError {
     Address(String),
     #[error("the input is not a PEM certificate signing request for an ECDSA P-256 key")]
     NoRequest,
+    #[error("the certificate in {CHAIN} begins only at the Unix time {0}")]
+    NotBegun(u64),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
     #[error("cannot create the certificate: {0}")]
     NotMade(String),
 }
@@ -105,10 +110,6 @@ impl Files {
     /// # Errors
     /// [`CertificateError`], also for a CA's folder.
     pub fn write(&self, folder: &Path) -> Result<(), CertificateError> {
-        if folder.join(AUTHORITY_KEY).exists() {
-            return Err(CertificateError::BesideAuthority(folder.to_owned()));
-        }
-        make_folder(folder)?;
         let mut trust = match folder.join(TRUST).exists() {
             true => read(folder, TRUST)?.to_vec(),
             false => Vec::new(),
@@ -117,7 +118,19 @@ impl Files {
             trust.extend(trust.last().is_some_and(|&last| last != b'\n').then_some(b'\n'));
             trust.extend(&self.trust);
         }
-        for (name, text) in [(TRUST, &trust), (KEY, &*self.key), (CHAIN, &self.chain)] {
+        Self { trust, ..self.clone() }.overwrite(folder)
+    }
+
+    pub fn check_is_no_authority(folder: &Path) -> Result<(), CertificateError> {
+        let is_beside = folder.join(AUTHORITY_KEY).exists();
+        if is_beside { Err(CertificateError::BesideAuthority(folder.to_owned())) } else { Ok(()) }
+    }
+
+    /// As [`Self::write`], but the folder then trusts only these CAs.
+    pub fn overwrite(&self, folder: &Path) -> Result<(), CertificateError> {
+        Self::check_is_no_authority(folder)?;
+        make_folder(folder)?;
+        for (name, text) in [(TRUST, &self.trust), (KEY, &*self.key), (CHAIN, &self.chain)] {
             replace(folder, name, text)?;
         }
         for (link, name) in LINKS.into_iter().filter(|(link, _)| !folder.join(link).exists()) {
@@ -132,10 +145,7 @@ impl Files {
         let is_first =
             fs::read_link(folder.join(name)).is_ok_and(|target| target == Path::new("1"));
         let (old, new) = if is_first { ("1", "2") } else { ("2", "1") };
-        let remove = |name| match fs::remove_dir_all(folder.join(name)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(failed("remove", folder, name)),
-        };
+        let remove = |name| remove_folder(&folder.join(name));
         let draft = folder.join(new).join("link");
         remove(new)?;
         self.write(&folder.join(new))?;
@@ -144,6 +154,58 @@ impl Files {
         let turned = sync().and_then(|()| symlink(new, &draft)).and_then(|()| turn());
         turned.map_err(failed("write", folder, name))?;
         remove(old)
+    }
+}
+
+/// A folder that several processes may write, locked until this is dropped.
+pub struct Folder {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl Folder {
+    /// Creates the folder for its owner if it is missing, and waits for the lock.
+    pub fn lock(path: &Path) -> Result<Self, CertificateError> {
+        make_folder(path)?;
+        let locked = File::open(path).and_then(|folder| folder.lock().map(|()| folder));
+        Ok(Self { path: path.to_owned(), _lock: locked.map_err(failed("lock", path, ""))? })
+    }
+
+    /// The text of a small file; `None` if the file is missing.
+    pub fn read(&self, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>, CertificateError> {
+        self.path.join(name).exists().then(|| read(&self.path, name)).transpose()
+    }
+
+    /// Replaces a file atomically and durably. Only the owner can read the new file.
+    pub fn write(&self, name: &str, text: &[u8]) -> Result<(), CertificateError> {
+        replace(&self.path, name, text)
+    }
+}
+
+/// Has `fill` make a new folder, which then takes the place of `folder`.
+pub(crate) fn replace_folder(
+    folder: &Path,
+    fill: impl FnOnce(&Path) -> Result<(), CertificateError>,
+) -> Result<(), CertificateError> {
+    let [new, old] = ["new", "old"].map(|extension| folder.with_added_extension(extension));
+    remove_folder(&new)?;
+    remove_folder(&old)?;
+    fill(&new)?;
+    let swap = || {
+        if folder.exists() {
+            fs::rename(folder, &old)?;
+        }
+        fs::rename(&new, folder)?;
+        File::open(folder.join(".."))?.sync_all()
+    };
+    swap().map_err(failed("write", folder, ""))?;
+    remove_folder(&old)
+}
+
+pub(crate) fn remove_folder(folder: &Path) -> Result<(), CertificateError> {
+    match fs::remove_dir_all(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(failed("remove", folder, "")),
     }
 }
 

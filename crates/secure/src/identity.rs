@@ -7,8 +7,16 @@ use ballast_block::ClusterId;
 use ballast_block::limits::HOST_NAME_BYTES_MAX;
 use thiserror::Error;
 
+use crate::fingerprint::Fingerprint;
+
+/// A second URI in the certificates that renew themselves. Others end when their issuer said.
+pub(crate) const RENEWABLE_URI: &str = "ballast:renewable";
+
+/// Begins the name under which a storage node administers, as in `admin/node.NAME`.
+const NODE_PREFIX: &str = "node.";
+
 /// How far a clock may be behind that of a new certificate's issuer, in seconds.
-const CLOCK_SKEW_SECONDS: u64 = 300;
+pub const CLOCK_SKEW_SECONDS: u64 = 300;
 
 /// What a certificate's holder is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,11 +32,20 @@ pub enum Role {
     Host,
     /// Does backup jobs: it reads their snapshots, and fills the volumes that are restored.
     Backup,
+    /// May only obtain a certificate, as its [`crate::Grant`] says.
+    Token,
 }
 
 impl Role {
-    pub const ALL: [Self; 6] =
-        [Self::Admin, Self::Reader, Self::Controller, Self::Node, Self::Host, Self::Backup];
+    pub const ALL: [Self; 7] = [
+        Self::Admin,
+        Self::Reader,
+        Self::Controller,
+        Self::Node,
+        Self::Host,
+        Self::Backup,
+        Self::Token,
+    ];
 
     /// Its name in certificates and on command lines.
     pub fn name(self) -> &'static str {
@@ -39,6 +56,7 @@ impl Role {
             Self::Node => "node",
             Self::Host => "host",
             Self::Backup => "backup",
+            Self::Token => "token",
         }
     }
 
@@ -75,6 +93,8 @@ pub enum IdentityError {
          '_'"
     )]
     Name(String),
+    #[error("the name in a token may have at most {0} characters")]
+    TooLongForToken(usize),
 }
 
 /// A role and a name, written `ROLE/NAME`.
@@ -100,6 +120,17 @@ impl Identity {
     /// The name of the node, of the host as its leases have it, or of a person or program.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// The administrator under whose name root on the node `name` opens volumes.
+    pub fn admin_of_node(name: &str) -> Result<Self, IdentityError> {
+        Self::new(Role::Admin, &format!("{NODE_PREFIX}{name}"))
+    }
+
+    /// The reverse of [`Self::admin_of_node`].
+    pub fn node_of_admin(&self) -> Option<Self> {
+        let name = self.name.strip_prefix(NODE_PREFIX).filter(|_| self.role == Role::Admin)?;
+        Self::new(Role::Node, name).ok()
     }
 
     pub(crate) fn uri(&self, cluster: ClusterId) -> String {
@@ -145,9 +176,20 @@ pub struct Certified {
     pub issued: u64,
     /// Its last second.
     pub expires: u64,
+    pub key: Fingerprint,
+    /// The CA at the end of its chain.
+    pub issuer: Fingerprint,
+    /// Whether its holder may have it renewed without an administrator.
+    pub is_renewable: bool,
 }
 
 impl Certified {
+    /// Whether its holder should renew it at that second: after a third of its lifetime, or before
+    /// its beginning, so that a corrected clock heals it.
+    pub fn wants_renewal_at(&self, now: u64) -> bool {
+        !(self.issued..=self.issued + (self.expires - self.issued) / 3).contains(&now)
+    }
+
     /// Whether that second is between its dates.
     pub fn is_valid_at(&self, now: u64) -> bool {
         (self.issued.saturating_sub(CLOCK_SKEW_SECONDS)..=self.expires).contains(&now)
@@ -184,7 +226,11 @@ mod tests {
     #[test]
     fn dates_allow_for_a_slow_clock_and_warn_in_the_last_third() {
         let (cluster, identity) = (ClusterId::default(), "admin/a".parse().unwrap());
-        let certified = Certified { cluster, identity, issued: 1000, expires: 1900 };
+        let (key, issuer, is_renewable) = Default::default();
+        let certified =
+            Certified { cluster, identity, issued: 1000, expires: 1900, key, issuer, is_renewable };
+        let renews = [999, 1000, 1300, 1301].map(|at| certified.wants_renewal_at(at));
+        assert_eq!(renews, [true, false, false, true]);
         assert_eq!(
             [699, 700, 1900, 1901].map(|at| certified.is_valid_at(at)),
             [false, true, true, false]

@@ -9,21 +9,29 @@ pub mod at_rest;
 mod authority;
 mod certificates;
 mod files;
+mod fingerprint;
+mod grant;
 mod identity;
 mod lease_secrets;
 pub mod limits;
 pub mod pem;
 mod stream;
 mod text;
+mod token;
+mod trust;
 mod verifier;
 
 pub use authority::{Authority, Key, Order};
 pub use certificates::{Certificates, Profile};
-pub use files::{CertificateError, Files};
-pub use identity::{Certified, Identity, IdentityError, Role};
+pub use files::{CertificateError, Files, Folder};
+pub use fingerprint::{Fingerprint, FingerprintError};
+pub use grant::Grant;
+pub use identity::{CLOCK_SKEW_SECONDS, Certified, Identity, IdentityError, Role};
 pub use lease_secrets::{LeaseSecrets, NVME_KEY, Secret};
 pub use stream::{RecordKey, Secured, TlsError};
 pub use text::decode_text;
+pub use token::{Token, TokenError};
+pub use trust::Trust;
 
 /// The target of the log lines that say who was let in, who was refused, and who changed what.
 pub const AUDIT: &str = "audit";

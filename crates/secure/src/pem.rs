@@ -101,6 +101,12 @@ pub fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
     Ok(parsed.clone_key())
 }
 
+pub(crate) fn encode_certificate(der: &[u8]) -> Vec<u8> {
+    // 48 bytes make a line of 64 characters.
+    let lines: String = der.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect();
+    format!("{BEGIN}{CERTIFICATE}{DASHES}\n{lines}{END}{CERTIFICATE}{DASHES}\n").into_bytes()
+}
+
 /// `command` is that of OpenSSL for the kind of file.
 fn sections<'a>(text: &'a str, command: &'static str) -> Result<Vec<Section<'a>>, PemError> {
     match text.trim() {

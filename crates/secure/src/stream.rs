@@ -13,12 +13,13 @@ use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, ClientConnection, Connection, ConnectionTrafficSecrets};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use webpki::KeyUsage;
 use zeroize::Zeroizing;
 
-use crate::certificates::{Certificates, Profile};
+use crate::certificates::{Certificates, Configs, Profile};
 use crate::identity::Certified;
 use crate::limits::{KEY_BYTES_MAX, READ_BYTES, UNSENT_BYTES_MAX};
-use crate::verifier::{self, Unproven};
+use crate::verifier::{Unproven, Verifier};
 
 /// The first byte of a client's hello. None of Ballast's protocols begins with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
@@ -173,16 +174,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Secured<S> {
     /// # Errors
     /// The socket's, or a [`TlsError`]. The stream is then of no use.
     pub async fn accept(&mut self, own: &Certificates, profile: Profile) -> io::Result<()> {
-        let connection = rustls::ServerConnection::new(own.configs(profile).1);
-        self.shake_hands(connection.map_err(TlsError::from)?.into(), profile).await
+        let Configs { server, verifier, .. } = own.configs(profile);
+        let connection = rustls::ServerConnection::new(server).map_err(TlsError::from)?;
+        self.shake_hands(connection.into(), profile, &verifier).await
     }
 
     /// The client's side of a handshake with any node of the cluster. The server checks the client
     /// last, so its refusal is the error of the first read.
     pub async fn connect(&mut self, own: &Certificates, profile: Profile) -> io::Result<()> {
         let any = ServerName::try_from("ballast").expect("it is a name");
-        let connection = ClientConnection::new(own.configs(profile).0, any);
-        let shaken = self.shake_hands(connection.map_err(TlsError::from)?.into(), profile).await;
+        let Configs { client, verifier, .. } = own.configs(profile);
+        let connection = ClientConnection::new(client, any).map_err(TlsError::from)?;
+        let shaken = self.shake_hands(connection.into(), profile, &verifier).await;
         let has_hello =
             self.tls.as_ref().and_then(|tls| tls.connection.protocol_version()).is_some();
         shaken.map_err(|error| if has_hello { error } else { TlsError::NotSpoken.into() })
@@ -203,6 +206,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Secured<S> {
         &mut self,
         mut connection: Connection,
         profile: Profile,
+        verifier: &Verifier,
     ) -> io::Result<()> {
         assert!(self.tls.is_none(), "TLS is begun twice");
         connection.set_buffer_limit(Some(UNSENT_BYTES_MAX));
@@ -222,7 +226,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Secured<S> {
             }
         }
         let chain = tls.connection.peer_certificates().expect("both sides must show one");
-        tls.peer = Some(verifier::read(&chain[0]).expect("the verifier has read it"));
+        let usage = match tls.connection {
+            Connection::Client(_) => KeyUsage::server_auth(),
+            Connection::Server(_) => KeyUsage::client_auth(),
+        };
+        // A second time, because rustls does not pass on at which CA the chain has ended.
+        let peer = verifier.verify(&chain[0], &chain[1..], usage);
+        tls.peer = Some(peer.expect("the verifier has accepted it"));
         Ok(())
     }
 }
@@ -413,7 +423,7 @@ mod tests {
     /// It expired in 1970.
     fn files(by: &Authority, identity: &str) -> Files {
         let (identity, lifetime) = (identity.parse().unwrap(), Duration::from_mins(1));
-        let order = Order { identity, addresses: Vec::new(), issued: 1000, lifetime };
+        let order = Order::new(identity, 1000, lifetime);
         by.issue(&order, &Key::generate().unwrap()).unwrap()
     }
 

@@ -15,7 +15,8 @@ use rustls::{DigitallySignedStruct, DistinguishedName, OtherError, SignatureSche
 use thiserror::Error;
 use webpki::{EndEntityCert, KeyUsage};
 
-use crate::identity::{Certified, Identity, Role};
+use crate::fingerprint::Fingerprint;
+use crate::identity::{Certified, Identity, RENEWABLE_URI, Role};
 
 /// Why a certificate proves nothing. Each message continues "the certificate".
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -56,7 +57,7 @@ impl From<Unproven> for rustls::Error {
     }
 }
 
-/// Reads a certificate, without asking who has signed it.
+/// Reads a certificate, without asking who has signed it: the issuer is left empty.
 pub(crate) fn read(certificate: &CertificateDer<'_>) -> Result<Certified, Unproven> {
     let parsed = EndEntityCert::try_from(certificate)?;
     let named = Vec::from_iter(parsed.valid_uri_names().filter_map(Identity::in_uri));
@@ -72,7 +73,10 @@ pub(crate) fn read(certificate: &CertificateDer<'_>) -> Result<Certified, Unprov
     };
     match refusal_at(u64::MAX) {
         Some(webpki::Error::CertExpired { not_after, .. }) => {
-            Ok(Certified { cluster, identity, issued, expires: not_after.as_secs() })
+            let (expires, issuer) = (not_after.as_secs(), Fingerprint::default());
+            let key = Fingerprint::of(&parsed.subject_public_key_info());
+            let is_renewable = parsed.valid_uri_names().any(|uri| uri == RENEWABLE_URI);
+            Ok(Certified { cluster, identity, issued, expires, key, issuer, is_renewable })
         }
         _ => Err(Unproven::Invalid("the validity dates are unreadable".to_owned())),
     }
@@ -105,14 +109,14 @@ impl Verifier {
             let (algorithms, anchors) = (self.algorithms.all, &self.anchors);
             parsed
                 .verify_for_usage(algorithms, anchors, intermediates, time, usage, None, None)
-                .map(drop)
+                .map(|path| Fingerprint::of_anchor(path.anchor()))
         };
-        match verify_at(time(certified.issued)) {
+        let issuer = match verify_at(time(certified.issued)) {
             // Some issuers date a certificate back to before their own.
             Err(webpki::Error::CertNotValidYet { not_before, .. }) => verify_at(not_before)?,
             verdict => verdict?,
-        }
-        Ok(certified)
+        };
+        Ok(Certified { issuer, ..certified })
     }
 }
 

@@ -209,10 +209,10 @@ mod tests {
         let expires = wall_ms() / 1000 + 2;
         let status_for = |identity: &str| {
             let (cluster, identity) = (ClusterId::from_bytes([1; 16]), identity.parse().unwrap());
-            call(
-                rpc::GetStatus::PATH,
-                Caller::Certified(Certified { cluster, identity, issued: 0, expires }),
-            )
+            let (issued, key, issuer, is_renewable) = Default::default();
+            let certified =
+                Certified { cluster, identity, issued, expires, key, issuer, is_renewable };
+            call(rpc::GetStatus::PATH, Caller::Certified(certified))
         };
         let status = tokio::select! {
             biased;

@@ -332,12 +332,8 @@ fn issue_certificates(folder: &Folder, cluster: &Description) -> Result<(), Cert
     let nodes = cluster.nodes.iter().map(|member| node(member.id));
     for (role, name, out) in nodes.chain([(Role::Admin, "dev".to_owned(), admin.clone())]) {
         let identity = Identity::new(role, &name).expect("the names are plain");
-        let order = Order {
-            identity,
-            addresses: vec!["127.0.0.1".to_owned()],
-            issued,
-            lifetime: CERTIFICATE_LIFETIME,
-        };
+        let addresses = vec!["127.0.0.1".to_owned()];
+        let order = Order { addresses, ..Order::new(identity, issued, CERTIFICATE_LIFETIME) };
         authority.issue(&order, &Key::generate()?)?.write(&out)?;
     }
     Ok(())

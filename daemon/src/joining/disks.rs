@@ -41,7 +41,7 @@ pub fn further_owner(settings: &Settings) -> Option<NodeId> {
 }
 
 /// The disks that have no pool of this cluster.
-pub(super) fn missing(settings: &Settings) -> Vec<&Disk> {
+pub fn missing(settings: &Settings) -> Vec<&Disk> {
     settings.disks.iter().filter(|disk| owner(&disk.config).is_none()).collect()
 }
 
@@ -173,7 +173,7 @@ fn is_on_a_volume(device: &Path) -> bool {
 }
 
 /// Makes the missing pools. The first one comes last, so that an interrupted node asks again.
-pub(super) fn format_missing(settings: &Settings, grant: &Grant) -> Result<(), DaemonError> {
+pub fn format_missing(settings: &Settings, grant: &Grant) -> Result<(), DaemonError> {
     let missing = missing(settings);
     missing.iter().try_for_each(|disk| check_is_empty(settings, disk))?;
     for disk in missing.into_iter().rev() {

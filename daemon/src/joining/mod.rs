@@ -19,6 +19,7 @@ use crate::cli::Overrides;
 use crate::config::ConfigError;
 use crate::error::DaemonError;
 use crate::numbering;
+use crate::own_ca::OwnCa;
 use crate::settings::Settings;
 use crate::shard::run_here;
 
@@ -97,9 +98,13 @@ impl Joining {
 /// A node's settings, with the disks that its patterns lead to on this machine, and their shards.
 pub fn load(path: &Path, overrides: &Overrides) -> Result<Settings, ConfigError> {
     let mut settings = Settings::load(path, overrides)?;
-    disks::choose_disks(&mut settings.disks);
-    numbering::number_disks(&mut settings)?;
+    find_disks(&mut settings)?;
     Ok(settings)
+}
+
+pub fn find_disks(settings: &mut Settings) -> Result<(), ConfigError> {
+    disks::choose_disks(&mut settings.disks);
+    numbering::number_disks(settings)
 }
 
 /// Takes the id of a node with `join` from any of its pools. Returns whether it has an id.
@@ -186,6 +191,9 @@ fn create(settings: &Settings, request: &Request) -> Result<(), DaemonError> {
         let remedy = "this node can only join its existing cluster. If that cluster never had a \
              volume, empty the disk";
         return Err(DaemonError::OwnPool { path: further.pool.clone(), remedy: remedy.to_owned() });
+    }
+    if OwnCa::of(settings).is_some_and(|own| own.has_peers()) {
+        return Err(DaemonError::HasPeers);
     }
     let (_claim, grant) = run_here(async |env| {
         let claim = Claim::take(settings.first(), env.random_u64())?;

@@ -97,7 +97,7 @@ fn is_for_kubernetes(command: &str) -> bool {
 pub struct Shell {
     folder: PathBuf,
     /// The words before `bash` on its command line.
-    launcher: Vec<String>,
+    pub(crate) launcher: Vec<String>,
     replacements: Vec<(String, String)>,
 }
 

@@ -31,6 +31,7 @@ pub mod process;
 pub mod prometheus;
 pub mod s3;
 pub mod scratch;
+pub mod site;
 pub mod skip;
 pub mod slow_link;
 pub mod verify;

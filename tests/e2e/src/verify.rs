@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
+use crate::guide::Shell;
 use crate::process::{self, Running};
 use crate::scratch::{self, Scratch};
 use crate::wait;
@@ -32,9 +33,24 @@ pub struct Report {
 impl Verify {
     /// Starts a load on these addresses; `options` as in the tool's help.
     pub fn start(scratch: &Scratch, uris: &[&str], options: &[&str]) -> Verify {
+        Self::launched_by(&[], scratch, uris, options)
+    }
+
+    /// The same in the namespaces of a shell.
+    pub fn start_in(shell: &Shell, scratch: &Scratch, uris: &[&str], options: &[&str]) -> Verify {
+        Self::launched_by(&shell.launcher, scratch, uris, options)
+    }
+
+    fn launched_by(
+        launcher: &[String],
+        scratch: &Scratch,
+        uris: &[&str],
+        options: &[&str],
+    ) -> Verify {
         let program = scratch::program("ballast-verify");
         let program = program.display().to_string();
-        let mut command = vec![program.as_str(), "--until-stdin-closes"];
+        let mut command = Vec::from_iter(launcher.iter().map(String::as_str));
+        command.extend([program.as_str(), "--until-stdin-closes"]);
         command.extend(options);
         command.extend(uris);
         let log = scratch.path().join("verify.log");

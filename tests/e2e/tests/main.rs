@@ -34,6 +34,7 @@ mod failover;
 mod grow;
 mod guest_driver;
 mod identities;
+mod joining;
 mod leases;
 mod limits;
 mod long;

@@ -17,10 +17,10 @@ use tonic::Code;
 
 use crate::csi_driver::{Driver, HOST, mounted};
 
+/// Leaves the fingerprint of the new key in `$key`.
 fn issue(shell: &mut Shell, role: &str, name: &str) {
-    shell.run(&format!(
-        "ballastctl cluster issue {role} {name} --address 127.0.0.1 --ca ca --out {name}"
-    ));
+    let issue = format!("cluster issue {role} {name} --address 127.0.0.1 --ca ca --out {name}");
+    shell.run(&format!("key=$(ballastctl {issue} -o json | jq -r .key)"));
 }
 
 /// A shell in which the guide's certificates were made, and those of the nodes.
@@ -177,12 +177,14 @@ fn methods() -> Vec<(String, String)> {
 fn every_method_is_tried_with_every_role_and_without_a_certificate() {
     let (plain, mut shell) = secured("tls-roles", 1);
     ["reader", "controller", "backup"].iter().for_each(|role| issue(&mut shell, role, role));
+    issue(&mut shell, "token", "admin.1.1.a");
     let mut refusals = 0;
     for (service, method) in methods().iter().map(|(service, method)| (&**service, &**method)) {
         let begins = |words: &str| words.split(' ').any(|word| method.starts_with(word));
         // Which blocks hold data is a look into the volume.
         let reads =
             begins("Get List CheckStop ClusterLevel Health") && method != "ListChangedBlocks";
+        let renews = method == "Renew";
         let controls = method != "DeleteSchedule"
             && begins(
                 "Create Clone Delete Resize Rollback Flatten Change Modify Acquire Release List RestoreBackup",
@@ -190,12 +192,13 @@ fn every_method_is_tried_with_every_role_and_without_a_certificate() {
         let hosts = "GetStatus GetVolume ListNodes ClusterLevel Health SetVolumeContent Reveal \
             CloneVolume DeleteVolume AcquireLease ReleaseLease";
         for (folder, may) in [
-            (Some("ops"), true),
-            (Some("controller"), reads || controls),
-            (Some("reader"), reads),
+            (Some("ops"), method != "Enroll"),
+            (Some("controller"), reads || controls || renews),
+            (Some("reader"), reads || renews),
             (Some("host-1"), reads),
-            (Some("web-1"), begins(hosts)),
-            (Some("backup"), begins("Work Health")),
+            (Some("web-1"), begins(hosts) || renews),
+            (Some("backup"), begins("Work Health") || renews),
+            (Some("admin.1.1.a"), begins("Enroll Health")),
             (None, method == "Health"),
         ] {
             let refusal =
@@ -276,7 +279,9 @@ fn a_host_has_only_its_leases_until_it_is_revoked() {
     );
     let mut barring = Section::of("security", "Revoking access");
     shell.run("cp -r web-1 stolen");
-    shell.follow(&mut barring, 2);
+    let issued = shell.follow(&mut barring, 2);
+    let key = issued.split("with the key ").nth(1).unwrap().split(',').next().unwrap();
+    shell.replace("9c1185a5c5e9fc54612808977ee8f548", key);
     assert!(shell.run_failing("ballastctl --tls-dir web-1 status").contains("is revoked"));
     shell.run_failing(&copy);
     shell.follow(&mut barring, 1);
@@ -492,10 +497,11 @@ mod long {
             plain.edit(node, &tables(node, true), &without(node));
             plain.start(node);
         }
-        let readmit = "ballastctl --endpoint unix:$PWD/1.sock cluster readmit node/host-2 || true";
+        issue(&mut shell, "node", "host-2");
+        let readmit =
+            "ballastctl --endpoint unix:$PWD/1.sock cluster readmit node/host-2 --key $key || true";
         until_true("the readmission", 60, || shell.run(readmit).contains("is readmitted"));
         assert!(shell.run_failing("ballastctl volume list").contains("listen.local"));
-        issue(&mut shell, "node", "host-2");
         for node in [1, 2] {
             plain.kill(node);
             plain.edit(node, &without(node), &tables(node, true));
@@ -522,8 +528,72 @@ mod long {
         });
         shell.run(&format!("{ctl} cluster revoke backup/worker"));
         issue(&mut shell, "backup", "worker");
-        shell.run(&format!("{ctl} cluster readmit backup/worker"));
+        shell.run(&format!("{ctl} cluster readmit backup/worker --key $key"));
         shell.run(&format!("{ctl} backup create --volume db --wait --timeout 90"));
+    }
+
+    #[test]
+    fn a_readmission_goes_by_the_key_whatever_the_issuers_clocks_said() {
+        let (_plain, mut shell) = secured("tls-clocks", 1);
+        let (ctl, issue) =
+            ("ballastctl --tls-dir ops", "ballastctl cluster issue admin eve --ca ca");
+        shell.run(&format!("faketime -f +2m {issue} --out stolen; {ctl} cluster revoke admin/eve"));
+        shell.run(&format!("key=$(faketime -f -1m {issue} --out fresh -o json | jq -r .key)"));
+        let readmit = format!("{ctl} cluster readmit admin/eve");
+        assert!(shell.run_failing(&readmit).contains("--key"));
+        shell.run(&format!("{readmit} --key $key && ballastctl --tls-dir fresh status"));
+        assert!(shell.run_failing("ballastctl --tls-dir stolen status").contains("other key"));
+        shell.run(&format!("{issue} --out fresh --keep-key && ballastctl --tls-dir fresh status"));
+        let by_openssl = "openssl pkey -in fresh/key.pem -pubout -outform DER | sha256sum";
+        assert_eq!(shell.run(by_openssl)[..32], *shell.run("echo -n $key"));
+    }
+
+    #[test]
+    fn a_node_keeps_its_certificate_until_the_next_one_begins() {
+        let (plain, mut shell) = secured("tls-early", 1);
+        let issue = "ballastctl cluster issue node host-1 --address 127.0.0.1 --ca ca --out host-1";
+        shell.run(&format!("faketime -f +365d {issue}"));
+        until_true("the note", 60, || {
+            shell.run("ballastctl --tls-dir ops status").contains("certificate-early")
+        });
+        shell.run("nbdinfo 'nbds://10.0.0.1:10809/db?tls-certificates=ops'");
+        let checked = output(&ballastd(), &["check", "--config", &plain.file(1)]);
+        assert!(String::from_utf8_lossy(&checked.stdout).contains("begins only in"), "{checked:?}");
+    }
+
+    #[test]
+    fn a_replaced_ca_stays_dropped_whatever_a_nodes_files_say() {
+        let (mut plain, mut shell) = secured("tls-dropped", 3);
+        let id = "0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21";
+        shell.run(&format!("mv ca first; ballastctl cluster init-ca --cluster {id} --out ca"));
+        shell.run("cp -r ops old; cat ca/ca.pem | tee -a old/ca.pem ops/ca.pem >>host-1/ca.pem");
+        let until_status = |shell: &mut Shell, words, is_there| {
+            let status = "ballastctl --tls-dir ops status";
+            until_true(words, 60, || shell.run(status).contains(words) == is_there);
+        };
+        until_status(&mut shell, "cas-differ", true);
+        shell.run("cat ca/ca.pem | tee -a host-2/ca.pem >>host-3/ca.pem");
+        until_status(&mut shell, "cas-differ", false);
+        issue(&mut shell, "admin", "ops");
+        let [drop_ca, renew] = Section::of("security", "A lost or stolen CA").all();
+        assert!(shell.run_failing(&drop_ca).contains("no node trusts a CA that is older"));
+        (1..=3).for_each(|node| issue(&mut shell, "node", &format!("host-{node}")));
+        let dropped = format!("{drop_ca} || true");
+        until_true("the drop", 60, || shell.run(&dropped).contains("dropped"));
+        plain.stop(3);
+        plain.start(3);
+        until_status(&mut shell, "ca-dropped", true);
+        for node in 1..=3 {
+            let list = format!(
+                "ballastctl --tls-dir old --endpoint 127.0.0.1:{} volume list",
+                plain.ports(node).grpc
+            );
+            until_true("the refusal", 20, || {
+                shell.run(&format!("{list} 2>&1 || true")).contains("has dropped")
+            });
+            shell.replace("node-a", &format!("host-{node}")).replace("ca2", "ca").run(&renew);
+        }
+        until_well(&mut shell, 3);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::snapshots::ctl;
 /// The commits of releases 0.0.1, 0.1.0 and 0.2.0.
 const FIRST: &str = "45525cc";
 const SECOND: &str = "1c3dd70";
-const PREVIOUS: &str = "d09d2a7b";
+pub const PREVIOUS: &str = "d09d2a7b";
 
 const LOAD: [&str; 3] = ["--expect-zeroes", "--span-mib", "64"];
 /// Writes between two steps.
@@ -27,7 +27,7 @@ const BETWEEN: u64 = 100;
 const MIGRATES: &str = "the next start migrates the pool";
 
 /// `ballastd` of the release with that commit.
-fn old_program(scratch: &Scratch, commit: &str) -> PathBuf {
+pub fn old_program(scratch: &Scratch, commit: &str) -> PathBuf {
     let stored = "earlier releases are stored for x86_64 only: run this test there";
     assert_eq!(std::env::consts::ARCH, "x86_64", "{stored}");
     let packed = format!("{}/tests/stored/ballastd-{commit}-x86_64.xz", env!("CARGO_MANIFEST_DIR"));

@@ -1,4 +1,5 @@
-//! Takes arbitrary bytes for a key's file, a PEM file, a wrapped data key and a signing request.
+//! Takes arbitrary bytes for a key's file, a PEM file, a wrapped data key, a signing request and a
+//! join token.
 #![no_main]
 
 use std::sync::LazyLock;
@@ -16,7 +17,7 @@ static AUTHORITY: LazyLock<Authority> = LazyLock::new(|| {
 
 fn answer(request: &[u8]) {
     let (identity, lifetime) = ("host/a".parse().unwrap(), Duration::from_secs(1));
-    let order = Order { identity, addresses: Vec::new(), issued: 1, lifetime };
+    let order = Order::new(identity, 1, lifetime);
     let text = base64::engine::general_purpose::STANDARD.encode(request);
     let label = "CERTIFICATE REQUEST-----";
     let request = format!("-----BEGIN {label}\n{text}\n-----END {label}\n");
@@ -31,5 +32,9 @@ fuzz_target!(|bytes: &[u8]| {
     let key = WrappingKey::new("a", 1, &[7; 32]);
     assert!(key.unwrap(bytes, VolumeId::from_bytes([1; 16]), 1).is_none());
     answer(bytes);
+    // With its checksum, or no token would get past that.
+    let sealed = [bytes, &ballast_block::checksum::crc32(bytes).to_le_bytes()].concat();
+    let token = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(sealed);
+    drop(ballast_secure::Token::parse(&format!("ballast1-{token}")));
     drop((ballast_secure::pem::certificates(bytes), ballast_secure::pem::private_key(bytes)));
 });

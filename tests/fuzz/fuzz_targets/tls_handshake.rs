@@ -12,7 +12,7 @@ use rustls::crypto::aws_lc_rs::default_provider;
 
 static NODE: LazyLock<(Files, Certificates)> = LazyLock::new(|| {
     let (identity, key) = ("node/a".parse().unwrap(), || Key::generate().unwrap());
-    let order = Order { identity, addresses: Vec::new(), issued: 0, lifetime: Duration::ZERO };
+    let order = Order::new(identity, 0, Duration::ZERO);
     let files =
         Authority::new(Default::default(), key(), 0).unwrap().issue(&order, &key()).unwrap();
     (files.clone(), Certificates::new(files, default_provider()).unwrap())

@@ -38,9 +38,20 @@ impl Ballast {
         through: NodeId,
         request: R::Request,
     ) -> Result<R::Response, Error> {
+        self.serve_as::<R>(world, through, Caller::Local, request).await
+    }
+
+    /// The same for another caller, whose handshake is taken as done.
+    pub async fn serve_as<R: Rpc>(
+        &self,
+        world: &World,
+        through: NodeId,
+        caller: Caller,
+        request: R::Request,
+    ) -> Result<R::Response, Error> {
         let process = Machine { id: through, of: SendWrapper::new((self.clone(), world.clone())) };
         let origin =
-            Origin { timeout: Some(TIMEOUT), ..Origin::new(Caller::Local, "simulator".to_owned()) };
+            Origin { timeout: Some(TIMEOUT), ..Origin::new(caller, "simulator".to_owned()) };
         ballast_control::server(process, self.security(through)).call::<R>(origin, request).await
     }
 }

@@ -71,5 +71,6 @@ mod snapshots;
 mod stand_in;
 mod stops;
 mod tier;
+mod tokens;
 mod trash;
 mod verify;

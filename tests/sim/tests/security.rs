@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use ballast_api::{rpc, v1 as api};
 use ballast_block::{BlockRange, ClusterId, NodeId};
 use ballast_cluster::security::Traffic;
 use ballast_cluster::{LeaseMode, LeaseOwner};
-use ballast_control::Node;
+use ballast_control::{Admitted, Node};
 use ballast_env::planted::PlantedBug;
 use ballast_node::security::Caller;
 use ballast_secure::Identity;
@@ -86,9 +87,11 @@ pub async fn revoke(scene: &Scene, identity: &str) -> Result<(), String> {
     scene.ask(FIRST, ask).await.map_err(|error| error.to_string())
 }
 
-async fn readmit(scene: &Scene, identity: &str) {
-    let identity: Identity = identity.parse().unwrap();
-    let ask = async move |it: Node| it.control().readmit(&identity, None).await;
+/// Readmits the certificate that a machine has been given.
+async fn readmit(scene: &Scene, machine: NodeId) {
+    let own = scene.world.keyring().of_host(machine).unwrap().own();
+    let admitted = Some(Admitted::Key(own.key));
+    let ask = async move |it: Node| it.control().readmit(&own.identity, admitted).await;
     assert_eq!(scene.ask(FIRST, ask).await, Ok(true));
     scene.world.sleep_ms(500).await;
 }
@@ -206,13 +209,14 @@ fn a_revoked_host_is_cut_off_until_it_is_readmitted_with_a_new_certificate() {
         host.attach(THIRD).await;
         host.must_write(block(1)).await;
         let (name, keyring) = (identity_of(&host), scene.world.keyring());
-        let stolen = keyring.issue(&name, now(&scene), LONG);
+        // Its issuer's clock was an hour ahead.
+        let stolen = keyring.issue(&name, now(&scene) + 3600, LONG);
         revoke(&scene, &name).await.unwrap();
         scene.world.sleep_ms(500).await;
         assert_ne!(host.write(block(2)).within(5_000).await, Some(Outcome::Done));
         give(&scene, host.id(), &name);
         assert!(!host.can_attach(THIRD).await, "the bar covers new certificates");
-        readmit(&scene, &name).await;
+        readmit(&scene, host.id()).await;
         host.attach(THIRD).await;
         host.must_write(block(3)).await;
         keyring.give(host.id(), Some(stolen));
@@ -232,9 +236,13 @@ fn a_revoked_node_gets_no_data_and_the_majority_is_never_revoked() {
         host.must_write(block(1)).await;
         scene.world.sleep_ms(2_000).await;
         assert_eq!(scene.last_index(THIRD), before);
-        readmit(&scene, "node/n3").await;
-        stays_out(&scene, THIRD, "its old certificate").await;
+        let keyring = scene.world.keyring();
+        let new = keyring.issue("node/n3", 0, LONG);
+        keyring.give(THIRD, Some(new.clone()));
+        readmit(&scene, THIRD).await;
         give(&scene, THIRD, "node/n3");
+        stays_out(&scene, THIRD, "another key").await;
+        keyring.give(THIRD, Some(new));
         restart(&scene, THIRD);
         scene.end().await;
     });
@@ -396,6 +404,42 @@ fn a_lost_ca_is_replaced_without_a_restart() {
         let thief = scene.host();
         keyring.give(thief.id(), Some(stolen));
         assert!(thief.open(FIRST, "vol-0@ro").await.unwrap_err().contains("lacks the CA"));
+        scene.end().await;
+    });
+}
+
+#[test]
+fn a_dropped_ca_is_refused_by_a_node_that_was_down_and_still_has_it_in_its_file() {
+    holds(sizes(true), async |scene: Scene| {
+        let (keyring, host, thief) = (scene.world.keyring(), scene.host(), scene.host());
+        let mut stolen = keyring.issue("admin/eve", 0, LONG);
+        keyring.add_authority(scene.ballast.cluster());
+        stolen.trust = keyring.trust();
+        keyring.give(thief.id(), Some(stolen));
+        let drop_ca = async |force| {
+            scene.serve::<rpc::DropCa>(FIRST, api::DropCaRequest { ca: String::new(), force }).await
+        };
+        assert_eq!(drop_ca(false).await.unwrap_err().reason.as_str(), "NO_OLDER_CA");
+        for id in scene.nodes() {
+            give(&scene, id, &format!("node/n{}", id.0));
+            restart(&scene, id);
+        }
+        give(&scene, host.id(), "admin/a");
+        host.attach(FIRST).await;
+        thief.attach_reader(FIRST).await;
+        scene.machine(THIRD).crash(Crash::Kill);
+        host.must_write(block(1)).await;
+        scene.world.sleep_ms(5_000).await;
+        assert!(drop_ca(false).await.unwrap_err().message.contains("n3 is unreachable"));
+        assert_eq!(drop_ca(true).await.unwrap().dropped.len(), 1);
+        scene.world.sleep_ms(500).await;
+        assert!(thief.read(block(1)).within(3_000).await.flatten().is_none(), "it is closed");
+        scene.start_node(THIRD);
+        scene.until("it is back", || scene.is_ready(THIRD)).await;
+        scene.world.sleep_ms(2_000).await;
+        assert!(thief.open(THIRD, "vol-0@ro").await.unwrap_err().contains("has dropped"));
+        let status = scene.serve::<rpc::GetStatus>(FIRST, Default::default()).await.unwrap();
+        assert!(status.reasons.iter().any(|reason| reason.code == "ca-dropped"));
         scene.end().await;
     });
 }

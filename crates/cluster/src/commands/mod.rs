@@ -22,6 +22,7 @@ pub mod security;
 pub mod snapshot_groups;
 pub mod snapshots;
 pub mod stops;
+pub mod tokens;
 pub mod trash;
 pub mod volumes;
 

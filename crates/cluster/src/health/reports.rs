@@ -303,6 +303,9 @@ pub struct NodeReportV1 {
     /// Of shard 0: where the node listens for NVMe/TCP hosts; empty if it does not.
     #[prost(string, tag = "14")]
     pub nvme_address: String,
+    /// Of shard 0: where the node listens for gRPC; empty if it does not, and in release 0.2.0.
+    #[prost(string, tag = "90")]
+    pub grpc_address: String,
     /// What it has seen over time.
     #[prost(message, optional, tag = "42")]
     pub watch: Option<WatchV1>,
@@ -412,6 +415,19 @@ pub struct SecurityV1 {
     /// Absent in release 0.2.0.
     #[prost(message, optional, tag = "8")]
     pub exposure: Option<ExposureV1>,
+    /// The fingerprints of the CAs that it trusts, in the order of its file. Release 0.2.0 has
+    /// neither this field nor the following ones.
+    #[prost(string, repeated, tag = "9")]
+    pub trusted: Vec<String>,
+    /// The CA of its certificate.
+    #[prost(string, tag = "10")]
+    pub issuer: String,
+    /// The CA whose key it has; empty if it has none.
+    #[prost(string, tag = "11")]
+    pub signer: String,
+    /// The first second of the certificate in its files, if it waits for that second.
+    #[prost(uint64, optional, tag = "12")]
+    pub next_begins: Option<u64>,
 }
 
 /// What a node's configuration leaves within the reach of other machines.

@@ -145,6 +145,7 @@ impl ClusterState {
         STATE_BYTES
             + self.notices.length_at_most()
             + self.security.length_at_most()
+            + self.tokens.length_at_most()
             + self.backups.length_at_most()
             + self.snapshot_groups.length_at_most()
             + self.keys.len() * KEY_BYTES

@@ -19,6 +19,7 @@ pub mod security;
 pub mod snapshot_groups;
 pub mod snapshots;
 mod state;
+pub mod tokens;
 pub mod volumes;
 
 pub use self::backups::*;
@@ -36,4 +37,5 @@ pub use self::security::*;
 pub use self::snapshot_groups::*;
 pub use self::snapshots::*;
 pub use self::state::*;
+pub use self::tokens::*;
 pub use self::volumes::*;

@@ -57,8 +57,8 @@ impl FromStr for Traffic {
 pub struct Revocation {
     /// When it was made, in milliseconds since 1970 by the proposer's wall clock.
     pub at_ms: u64,
-    /// Certificates count that were issued in this second or later. `None`: none counts, because
-    /// whoever had one may be able to get another.
+    /// Certificates count that were issued in this second or later. `None`: no date counts, because
+    /// whoever had a certificate may be able to get another.
     pub readmitted_from: Option<u64>,
 }
 
@@ -69,7 +69,24 @@ impl Revocation {
     }
 }
 
-/// The cluster's rules. Identities are written `ROLE/NAME`.
+/// How far the cluster has withdrawn its trust from a CA. It only rises.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Stored)]
+pub enum Distrust {
+    /// A node that had the CA's key was removed as dead, and could not delete the key.
+    #[stored(1)]
+    LeftBehind,
+    /// A node that has the CA's key was revoked.
+    #[stored(2)]
+    Exposed,
+    /// The CA is about to be dropped. Nodes that have the key of another CA switch to that CA.
+    #[stored(3)]
+    Retired,
+    /// No certificate of the CA counts, whatever a node's files say.
+    #[stored(4)]
+    Dropped,
+}
+
+/// The cluster's rules. Identities are written `ROLE/NAME`, and keys and CAs by their fingerprints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Rules {
     /// The traffic that must have TLS, whatever the nodes' files allow.
@@ -78,7 +95,20 @@ pub struct Rules {
     /// By identity.
     #[stored(2, message, repeated, with = Revocations)]
     pub revoked: BTreeMap<String, Revocation>,
+    /// For a revoked identity, the one key whose certificates count, whatever their dates.
+    #[stored(3, map = "string, string")]
+    pub admitted_keys: BTreeMap<String, String>,
+    /// By CA.
+    #[stored(4, message, repeated, with = DistrustedCas)]
+    pub distrusted: BTreeMap<String, Distrust>,
 }
+
+entries!(DistrustedCas(
+    #[stored(1, string)]
+    String,
+    #[stored(2, enumeration)]
+    Distrust,
+));
 
 entries!(Revocations(
     #[stored(1, string)]
@@ -91,6 +121,30 @@ impl Rules {
     /// Whether no certificate of the identity counts.
     pub fn bars(&self, identity: &str) -> bool {
         self.revoked.get(identity).is_some_and(|revocation| revocation.readmitted_from.is_none())
+            && !self.admitted_keys.contains_key(identity)
+    }
+
+    /// Whether a certificate for `key` counts, which begins at the second `issued`.
+    pub fn admits(&self, identity: &str, key: &str, issued: u64) -> bool {
+        match (self.revoked.get(identity), self.admitted_keys.get(identity)) {
+            (None, _) => true,
+            (Some(_), Some(admitted)) => admitted == key,
+            (Some(revocation), None) => {
+                revocation.readmitted_from.is_some_and(|from| from <= issued)
+            }
+        }
+    }
+
+    /// Whether the distrust of a CA has reached that degree.
+    pub fn distrusts(&self, ca: &str, degree: Distrust) -> bool {
+        self.distrusted.get(ca).is_some_and(|reached| *reached >= degree)
+    }
+
+    /// Lets only certificates for `key` count for a revoked identity. Returns whether that is new.
+    pub(crate) fn admit_only(&mut self, identity: String, key: String) -> bool {
+        let Some(revocation) = self.revoked.get_mut(&identity) else { return false };
+        revocation.readmitted_from = None;
+        self.admitted_keys.insert(identity, key.clone()) != Some(key)
     }
 
     /// Whether the identity has a record, or there is room for one.
@@ -99,8 +153,10 @@ impl Rules {
     }
 
     pub(crate) fn length_at_most(&self) -> usize {
-        let records = self.revoked.len() + usize::from(*self != Self::default());
-        records * RECORD_BYTES + self.revoked.keys().map(String::len).sum::<usize>()
+        let names = self.revoked.keys().chain(self.distrusted.keys());
+        let keys = self.admitted_keys.iter().flat_map(|(identity, key)| [identity, key]);
+        let records: usize = names.chain(keys).map(|text| RECORD_BYTES + text.len()).sum();
+        records + RECORD_BYTES * usize::from(*self != Self::default())
     }
 }
 

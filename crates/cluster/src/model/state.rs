@@ -8,7 +8,7 @@ use ballast_block::{
 use super::{
     AddedByEncode, Backups, Erasures, Job, Key, Keys, Lease, Node, Notices, Part, Pool, PoolState,
     Replica, ReplicaTable, Rules, SKIPPED, Snapshot, SnapshotError, SnapshotGroups, SnapshotPhase,
-    Volume, VolumeBackups, VolumeError, check_phase,
+    Tokens, Volume, VolumeBackups, VolumeError, check_phase,
 };
 use crate::error::Error;
 use crate::shared::{Shared, SharedMap};
@@ -53,6 +53,8 @@ pub struct ClusterState {
     pub(crate) keep_deleted_seconds: u64,
     #[stored(16, message, omit_default)]
     pub(crate) security: Shared<Rules>,
+    #[stored(22, message, omit_default)]
+    pub(crate) tokens: Shared<Tokens>,
     #[stored(17, message, repeated, with = ByKey)]
     pub(crate) keys: Shared<Keys>,
     #[stored(21, message, omit_default)]
@@ -117,6 +119,7 @@ impl ClusterState {
             is_planner_paused: false,
             keep_deleted_seconds: 0,
             security: Shared::default(),
+            tokens: Shared::default(),
             keys: Shared::default(),
             erasures: Shared::default(),
             backups: Backups::default(),

@@ -271,9 +271,11 @@ impl Server {
         }
         let checked = self.0.security.check(Traffic::Admin, caller, self.process().wall_ms());
         checked.map_err(|denial| match denial {
-            Denial::Revoked(_) | Denial::Void(_) => {
-                self.refuse(origin, CallError::CertificateRevoked(denial))
-            }
+            Denial::Revoked(_)
+            | Denial::Void(_)
+            | Denial::OtherKey(_)
+            | Denial::CaDropped(..)
+            | Denial::TokenRevoked(_) => self.refuse(origin, CallError::CertificateRevoked(denial)),
             _ => self.refuse(origin, CallError::NotAuthenticated(denial)),
         })?;
         let route = route.ok_or(CallError::UnknownCall)?;

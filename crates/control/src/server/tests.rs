@@ -67,11 +67,13 @@ fn calls_keep_their_roles_and_audit_lines() {
 #[test]
 fn reasons_keep_their_codes() {
     let all = [
+        crate::authorities::DropCaError::REASONS,
         crate::backups::BackupCallError::REASONS,
         crate::backups::restores::RestoreError::REASONS,
         crate::backups::workers::WorkerIsNewer::REASONS,
         crate::changed_blocks::ChangedBlocksError::REASONS,
         crate::control::workers::WorkerError::REASONS,
+        crate::enrolment::EnrolmentError::REASONS,
         crate::error::LookupError::REASONS,
         crate::error::RequestError::REASONS,
         crate::keys::KeyCallError::REASONS,

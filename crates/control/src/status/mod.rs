@@ -83,6 +83,7 @@ pub fn status(seen: &StatusReport) -> api::GetStatusResponse {
         reasons.extend(failing);
         pools::provisioned(seen, &mut reasons);
         keys::all(seen, &mut reasons);
+        security::authorities(seen, &mut reasons);
         snapshots::all(seen, &mut reasons);
         volumes::all(seen, &mut reasons);
         reasons.extend(overdue);

@@ -6,10 +6,10 @@ use ballast_api::v1 as api;
 use ballast_block::NodeId;
 use ballast_block::show::show_seconds;
 use ballast_cluster::health::SecurityV1;
-use ballast_cluster::security::{Traffic, revoked_nodes};
+use ballast_cluster::security::{Distrust, Traffic, revoked_nodes};
 use ballast_secure::NVME_KEY;
 
-use super::{note, reason};
+use super::{degraded, note, reason};
 use crate::report::StatusReport;
 
 /// What a node says, if it answers.
@@ -116,6 +116,74 @@ pub fn open(seen: &StatusReport) -> Option<(api::HealthReason, bool)> {
     (!open.is_empty()).then_some((reason, is_on_purpose))
 }
 
+/// The CAs that some node trusts although the cluster or another node does not, or should not.
+pub fn authorities(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let (rules, mut reports) = (seen.state.security(), reports(seen));
+    reports.retain(|(_, report)| !report.trusted.is_empty());
+    let nodes = |ca: &String, trusts: bool| {
+        let found = reports.iter().filter(|(_, report)| report.trusted.contains(ca) == trusts);
+        Vec::from_iter(found.map(|(name, _)| *name)).join(", ")
+    };
+    for ca in BTreeSet::from_iter(reports.iter().flat_map(|(_, report)| &report.trusted)) {
+        let (with, without) = (nodes(ca, true), nodes(ca, false));
+        if rules.distrusts(ca, Distrust::Dropped) {
+            let message = format!(
+                "the dropped CA {ca} is still in ca.pem on {with}. The nodes refuse its \
+                 certificates, but clients go by their own files: remove the CA from every ca.pem"
+            );
+            reasons.push(degraded("ca-dropped", ca, message));
+        } else if !without.is_empty() {
+            let message = format!(
+                "the CA {ca} is trusted by {with}, but not by {without}. Give a new CA to all \
+                 nodes, or drop an old one with `ballastctl cluster drop-ca {ca}`"
+            );
+            reasons.push(degraded("cas-differ", ca, message));
+        }
+    }
+    for (ca, distrust) in &rules.distrusted {
+        let message = match distrust {
+            Distrust::Exposed => format!(
+                "a revoked node has the key of the CA {ca}, and can sign itself any certificate: \
+                 replace the CA (docs/guide/joining.md)"
+            ),
+            Distrust::Retired => format!(
+                "the CA {ca} was to be dropped, and is still trusted: run `ballastctl cluster \
+                 drop-ca {ca}` again"
+            ),
+            Distrust::LeftBehind | Distrust::Dropped => continue,
+        };
+        reasons.push(degraded("ca-exposed", ca, message));
+    }
+}
+
+fn left_behind(seen: &StatusReport) -> impl Iterator<Item = api::HealthReason> {
+    let all = seen.state.security().distrusted.iter();
+    all.filter(|(_, distrust)| **distrust == Distrust::LeftBehind).map(|(ca, _)| {
+        let message = format!(
+            "a node that was removed as dead has the key of the CA {ca} in /etc/ballast/ca: \
+             destroy that disk, or replace the CA (docs/guide/joining.md)"
+        );
+        note("ca-left-behind", ca, message)
+    })
+}
+
+/// The note for a node whose present or next certificate has not begun at the second `now`.
+fn early(node: &str, report: &SecurityV1, now: u64) -> Option<api::HealthReason> {
+    let present = report.certificate?.issued;
+    let (begins, effect) = match report.next_begins {
+        Some(next) => {
+            (next, "the node uses its previous certificate until then or until it restarts")
+        }
+        None => (present, "QEMU and libnbd refuse the node until then"),
+    };
+    let message = format!(
+        "the certificate of node {node} begins only in {}, and {effect}. Correct the clocks, and \
+         issue the certificate again",
+        show_seconds(begins.checked_sub(now).filter(|&left| left > 0)?)
+    );
+    Some(note("certificate-early", node, message))
+}
+
 pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
     if seen.node_report(seen.own).is_none_or(|own| own.security.is_none()) {
         return Vec::new();
@@ -134,6 +202,8 @@ pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
         notes.push(note("nvme-key-missing", &node.name, nvme_key_missing(&node.name)));
     }
     let now = seen.wall_ms() / 1000;
+    notes.extend(reports.iter().filter_map(|(name, report)| early(name, report, now)));
+    notes.extend(left_behind(seen));
     for (identity, &expires) in
         BTreeMap::from_iter(reports.iter().flat_map(|(_, report)| &report.due))
     {
@@ -142,15 +212,15 @@ pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
             None => format!("expired {} ago", show_seconds(now - expires)),
         };
         let message = format!(
-            "the certificate of {identity} {when}: renew the certificate with `ballastctl cluster \
-             issue`, or on Kubernetes see the log of ballast-operator"
+            "the certificate of {identity} {when}: renew the certificate with `ballastctl login \
+             --renew` or `ballastctl cluster issue`, or on Kubernetes see the log of ballast-operator"
         );
         notes.push(note("certificate-expires", identity, message));
     }
     for node in revoked_nodes(&seen.state) {
         let message = format!(
             "node {0} is revoked: remove the node, or issue a new certificate and run `ballastctl \
-             cluster readmit node/{0}`. Both need a quorum; without one, see \
+             cluster readmit node/{0} --key KEY`. Both need a quorum; without one, see \
              docs/guide/security.md",
             node.name
         );

@@ -196,6 +196,8 @@ impl Admin {
             self.context.pool.symptoms().write_time.map(|time| time.as_micros() as u64);
         report.nbd_addresses = self.hosts.nbd_addresses().iter().map(ToString::to_string).collect();
         report.nvme_address = self.hosts.nvme_portal();
+        report.grpc_address =
+            self.context.config.grpc_listen.as_ref().map_or_default(ToString::to_string);
         if cover == Cover::All && self.cluster.member().is_some() {
             let security =
                 report.security.insert(self.context.config.security.report(report.wall_ms));

@@ -41,7 +41,7 @@ fn trust_in(stored: &Stored<'_, ConfigMap>) -> Trust {
 }
 
 fn order(identity: Identity, addresses: Vec<String>) -> Order {
-    Order { identity, addresses, issued: now(), lifetime: LIFETIME }
+    Order { addresses, ..Order::new(identity, now(), LIFETIME) }
 }
 
 /// The operator's stored certificate, if that is usable.

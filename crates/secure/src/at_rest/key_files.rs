@@ -102,8 +102,8 @@ impl KeyText {
 /// A file of a folder that is named like a key.
 pub struct KeyFile {
     pub path: PathBuf,
-    name: String,
-    version: u32,
+    pub name: String,
+    pub version: u32,
 }
 
 impl KeyFile {

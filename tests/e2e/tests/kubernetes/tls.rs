@@ -201,7 +201,7 @@ pub fn never_locked_out(space: &Space) {
     let now = ballast_operator::now();
     for (folder, identity) in folders(cluster) {
         let (identity, lifetime) = (identity.parse().expect("it is one"), Duration::from_secs(60));
-        let order = Order { identity, addresses: Vec::new(), issued: now - 3600, lifetime };
+        let order = Order::new(identity, now - 3600, lifetime);
         let files = Key::generate().and_then(|key| new.issue(&order, &key));
         files.and_then(|it| it.write_behind(&folder, "current")).expect("they can be written");
     }

@@ -154,8 +154,8 @@ fn the_page_acts_as_its_caller_and_a_reader_sees_no_action() {
     assert_eq!(browser.accessibility_faults(), [""; 0]);
 
     // It takes a new certificate while it runs.
-    shell.run("ballastctl cluster issue admin ops --ca ca --out admin");
-    shell.run("ballastctl cluster readmit admin/ops");
+    shell.run("key=$(ballastctl cluster issue admin ops --ca ca --out admin -o json | jq -r .key)");
+    shell.run("ballastctl cluster readmit admin/ops --key $key");
     browser.await_text("#events", "cordon", SOON);
 }
 

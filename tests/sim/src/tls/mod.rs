@@ -51,6 +51,13 @@ impl Keyring {
         self.authorities.borrow_mut().push(Authority::new(cluster, key(), 0).expect("it can sign"));
     }
 
+    /// A copy of the CA that signs.
+    pub fn signing_authority(&self) -> Authority {
+        let all = self.authorities.borrow();
+        let last = all.last().expect("a CA was made");
+        Authority::from_pem(last.certificate().to_vec(), &last.key().pem()).expect("it is a CA")
+    }
+
     /// New files trust only the last CA.
     pub fn drop_old_authorities(&self) {
         let mut all = self.authorities.borrow_mut();
@@ -92,7 +99,7 @@ impl Keyring {
     /// Signs a certificate at the second `issued`.
     pub fn issue(&self, identity: &str, issued: u64, lifetime: Duration) -> Files {
         let identity = identity.parse().expect("an identity");
-        let order = Order { identity, addresses: Vec::new(), issued, lifetime };
+        let order = Order::new(identity, issued, lifetime);
         let signed = self.authorities.borrow().last().expect("a CA was made").issue(&order, &key());
         let mut files = signed.expect("it can sign");
         files.trust = self.trust();

@@ -5,9 +5,11 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use ballast_api::{Client, v1};
+use ballast_api::enrolment::{CLIENT_FOLDER, ENDPOINTS_FILE};
+use ballast_api::{Client, DEFAULT_PORT, v1};
 use ballast_cluster::limits::LEASE_REASON_BYTES_MAX;
 use ballast_env::network::Address;
+use ballast_secure::Certificates;
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +34,7 @@ pub struct GlobalOptions {
     /// The nodes to try, in order, until one answers: http://HOST:PORT[,http://HOST:PORT...], or
     /// file:/PATH for a file that lists them. On a storage node, the default is the local node, as
     /// configured in /etc/ballast/ballastd.toml (or the file in BALLAST_CONFIG). Elsewhere it is
-    /// http://127.0.0.1:7431
+    /// the cluster of `ballastctl login`, or else http://127.0.0.1:7431
     #[arg(
         long,
         global = true,
@@ -42,7 +44,8 @@ pub struct GlobalOptions {
     )]
     pub endpoint: Vec<String>,
 
-    /// The directory with your TLS certificate. Not needed for root on a storage node
+    /// The directory with your TLS certificate. Not needed after `ballastctl login`, or for root on
+    /// a storage node
     #[arg(long, global = true, env = "BALLAST_TLS_DIR", value_name = "DIR")]
     pub tls_dir: Option<PathBuf>,
 
@@ -77,11 +80,67 @@ pub fn parse_why(text: &str) -> Result<String, String> {
 impl GlobalOptions {
     /// The nodes to ask.
     pub fn endpoints(&self) -> Vec<String> {
-        match self.endpoint.is_empty() {
-            true => vec![own_node(self.tls_dir.is_none())],
-            false => self.endpoint.clone(),
+        self.target().0
+    }
+
+    pub fn certificate_folder(&self) -> Option<PathBuf> {
+        self.target().1
+    }
+
+    /// The endpoints and the certificate folder. The default folder is used only for its own
+    /// cluster's endpoints, so that calls to other clusters work as they do without a login.
+    fn target(&self) -> (Vec<String>, Option<PathBuf>) {
+        let (given, node) = (self.tls_dir.clone(), own_node());
+        if !self.endpoint.is_empty() {
+            let is_listed = |folder: &PathBuf| lists_all(folder, &self.endpoint);
+            return (self.endpoint.clone(), given.or_else(|| default_folder().filter(is_listed)));
+        }
+        if given.is_none()
+            && let Some(socket) = node.as_ref().and_then(|(path, text)| local(path, text))
+        {
+            // The socket needs no certificate, but the connections of `volume map` do.
+            return (vec![socket], node.and_then(|(path, text)| folder_of_node(&path, &text)));
+        }
+        let folder = given.clone().or_else(default_folder);
+        if let Some(listed) = folder.as_deref().and_then(endpoints_in) {
+            return (vec![listed], folder);
+        }
+        let configured = node.and_then(|(_, text)| of_config(&text));
+        (vec![configured.unwrap_or_else(|| DEFAULT_ENDPOINT.to_owned())], given)
+    }
+
+    /// A command's result in the requested format.
+    pub fn show(&self, json: &impl Serialize, text: impl FnOnce() -> String) -> String {
+        match self.output {
+            Format::Table => text(),
+            Format::Json => serde_json::to_string_pretty(json).expect("keys are strings") + "\n",
         }
     }
+}
+
+/// Where `ballastctl login` writes without `--tls-dir`.
+pub fn default_folder() -> Option<PathBuf> {
+    if nix::unistd::geteuid().is_root() {
+        let config = std::env::var_os("BALLAST_CONFIG").map(PathBuf::from);
+        let beside = config.map(|config| config.with_file_name(CLIENT_FOLDER));
+        return Some(beside.unwrap_or_else(|| Path::new(CONFIG_DIRECTORY).join(CLIENT_FOLDER)));
+    }
+    std::env::home_dir().map(|home| home.join(".config/ballast"))
+}
+
+/// The endpoint that stands for the list in a folder of `ballastctl login`.
+pub fn endpoints_in(folder: &Path) -> Option<String> {
+    let file =
+        std::path::absolute(folder.join(ENDPOINTS_FILE)).ok().filter(|file| file.is_file())?;
+    Some(format!("file:{}", file.display()))
+}
+
+fn lists_all(folder: &Path, endpoints: &[String]) -> bool {
+    let listed = read_start(&folder.join(ENDPOINTS_FILE)).unwrap_or_default();
+    endpoints.iter().all(|endpoint| {
+        let bare = endpoint.rsplit("//").next().unwrap_or_default().trim().trim_end_matches('/');
+        listed.lines().any(|line| line == bare || line == format!("{bare}:{DEFAULT_PORT}"))
+    })
 }
 
 pub struct Context {
@@ -106,10 +165,7 @@ impl Context {
 
     /// A command's result in the requested format.
     pub fn show(&self, json: &impl Serialize, text: impl FnOnce() -> String) -> String {
-        match self.options.output {
-            Format::Table => text(),
-            Format::Json => serde_json::to_string_pretty(json).expect("keys are strings") + "\n",
-        }
+        self.options.show(json, text)
     }
 
     /// Ends a command's output with a line for people. JSON is left as it is.
@@ -168,19 +224,25 @@ struct Listen {
     local: Option<PathBuf>,
 }
 
-/// The endpoint of this host's daemon, which is its socket for root if it `may_be_local`.
+/// The path and text of the configuration of this host's daemon, if that names an endpoint.
 ///
 /// Each storage node has its own listen address. The address is read from `BALLAST_CONFIG`, or from
 /// the file that packages and manifests install. In a pod, that file is named after the node.
-fn own_node(may_be_local: bool) -> String {
+fn own_node() -> Option<(PathBuf, String)> {
     let given = std::env::var_os("BALLAST_CONFIG").map(PathBuf::from);
     let file = |name: &str| Path::new(CONFIG_DIRECTORY).join(format!("{name}.toml"));
     let node = std::env::var("NODE_NAME").ok().map(|name| file(&name));
-    let found = [given, node, Some(file("ballastd"))].into_iter().flatten().find_map(|path| {
+    [given, node, Some(file("ballastd"))].into_iter().flatten().find_map(|path| {
         let text = read_start(&path).ok()?;
-        may_be_local.then(|| local(&path, &text)).flatten().or_else(|| of_config(&text))
-    });
-    found.unwrap_or_else(|| DEFAULT_ENDPOINT.to_owned())
+        (of_config(&text).is_some() || local(&path, &text).is_some()).then_some((path, text))
+    })
+}
+
+/// The certificate folder that a node with `tls.ca` keeps for root.
+fn folder_of_node(file: &Path, text: &str) -> Option<PathBuf> {
+    let Config { tls, .. } = toml::from_str(text).ok()?;
+    let ca = file.parent()?.join(tls?.get("ca")?.as_str()?);
+    Some(ca.with_file_name(CLIENT_FOLDER)).filter(|folder| Certificates::open(folder).is_ok())
 }
 
 /// The node's socket, if this user can connect to it.

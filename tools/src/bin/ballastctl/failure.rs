@@ -5,7 +5,7 @@ use std::io;
 use ballast_api::EndpointError;
 use ballast_attach::map::MapError;
 use ballast_secure::at_rest::KeyFileError;
-use ballast_secure::{CertificateError, IdentityError};
+use ballast_secure::{CertificateError, IdentityError, TokenError};
 use thiserror::Error;
 use tonic::{Code, Status};
 
@@ -35,6 +35,8 @@ pub enum Failure {
     Certificate(#[from] CertificateError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
+    #[error(transparent)]
+    Token(#[from] TokenError),
     #[error(transparent)]
     KeyFile(#[from] KeyFileError),
     #[error(transparent)]

@@ -9,6 +9,7 @@ mod commands;
 mod context;
 mod failure;
 mod load;
+mod login;
 mod lookup;
 mod once;
 mod output;
@@ -20,7 +21,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use ballast_api::Client;
-use ballast_secure::Certificates;
+use ballast_secure::{Certificates, Token};
 use clap::Parser;
 
 use crate::commands::{Cli, Command};
@@ -30,6 +31,10 @@ use crate::failure::Failure;
 fn main() -> ExitCode {
     if let Some(ended) = ballast_attach::map::run_as_helper() {
         return ended;
+    }
+    if let Err(error) = Token::check_arguments() {
+        eprintln!("error: {error}");
+        return ExitCode::from(2);
     }
     let mut cli = Cli::parse();
     cli.options.endpoint.retain(|endpoint| !endpoint.trim().is_empty());
@@ -56,8 +61,14 @@ fn main() -> ExitCode {
 
 /// Does what the command line says, and returns what to print.
 async fn run(Cli { options, command }: &Cli) -> Result<String, Failure> {
-    let directory = options.tls_dir.as_deref().filter(|_| !command.makes_certificates());
-    let certificates = directory.map(Certificates::open).transpose()?;
+    if let Command::Login(login) = command {
+        return login.run(options).await;
+    }
+    let directory = options.certificate_folder().filter(|_| !command.makes_certificates());
+    let certificates = directory.as_deref().map(Certificates::open).transpose()?;
+    if let Some(certificates) = &certificates {
+        login::renew_in_passing(certificates).await;
+    }
     // `ui` and `top` may run for longer than a certificate lasts.
     ballast_attach::tls::follow_renewals(certificates.as_ref());
     let client = Client::with_certificates(options.endpoints(), certificates)?;

@@ -146,9 +146,11 @@ fn learners_step(state: &ClusterState, members: &Membership) -> Option<Step> {
 /// A removed machine's disk may be thrown away with its key. Its name may return with a new one.
 async fn void_certificates(groups: &Groups, leading: &Leading<'_>, node: NodeId) {
     let identity = groups.cluster.state().node(node).map(|record| identity_of_node(&record.name));
-    let Some((identity, _)) = identity.zip(groups.config.security.certificates()) else { return };
+    let Some((identity, own)) = identity.zip(groups.config.security.certificates()) else { return };
     let now = Revocation { at_ms: groups.env.wall_ms(), readmitted_from: None };
-    let revocation = Revocation { readmitted_from: Some(now.next_second()), ..now };
+    // No date voids a certificate that renews itself. There, a new enrolment admits the new key.
+    let readmitted_from = (!own.own().is_renewable).then(|| now.next_second());
+    let revocation = Revocation { readmitted_from, ..now };
     let command = Command::Security(RuleChange::Revoke { identity, revocation }).encode();
     // If the leadership has ended, the removal fails as well. A full list has refused its start.
     let _ = leading.group.propose(LogCommand::control(command.into()), Some(leading.term)).await;

@@ -1,5 +1,7 @@
 //! `ballastctl cluster`: creation, the feature level, settings, certificates and TLS.
 
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -7,7 +9,7 @@ use ballast_api::{Client, v1};
 use ballast_block::attributes::Attribute;
 use ballast_block::{ClusterId, Level};
 use ballast_cluster::security::Traffic;
-use ballast_secure::{Authority, Identity, Key, Order, Role};
+use ballast_secure::{Authority, Files, Fingerprint, Identity, Key, Order, Role};
 use ballast_tools::table::fields;
 use ballast_tools::time::{now_ms, show_time};
 use clap::{Args, Subcommand};
@@ -39,6 +41,10 @@ Example:
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
+    /// Create a cluster with TLS on this machine, or give a cluster without TLS its CA
+    Init(ForDaemon),
+    /// Print a join token for `ballastd join` or `ballastctl login`. Run this as root on a node
+    Token(ForDaemon),
     /// Create a cluster on a node that is waiting without a pool. The other nodes then join the
     /// cluster
     #[command(
@@ -71,8 +77,29 @@ pub enum ClusterCommand {
     },
     /// Revoke all certificates of an identity, and close its connections
     Revoke(Revoke),
-    /// Readmit a revoked identity, accepting the certificates issued after the revocation
+    /// Readmit a revoked identity, accepting only the certificates for its new key
     Readmit(Readmit),
+    /// Permanently refuse the certificates of an old CA on all nodes, and close their connections
+    DropCa(DropCa),
+}
+
+/// The arguments of a command that `ballastd` carries out, because it works on a node's disks and
+/// files.
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub struct ForDaemon {
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    arguments: Vec<OsString>,
+}
+
+#[derive(Debug, Args)]
+pub struct DropCa {
+    /// The CA's fingerprint, from `cluster tls` [default: the CAs before the newest one in the
+    /// nodes' ca.pem]
+    ca: Option<Fingerprint>,
+    /// Do not wait for nodes that are down. They are locked out if they still use that CA
+    #[arg(long)]
+    force: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -120,6 +147,12 @@ pub struct Issue {
     /// How many days the certificate is valid
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u64).range(1..=3650))]
     days: u64,
+    /// Keep the key that --out has, as a renewal after `cluster readmit --key` must
+    #[arg(long)]
+    keep_key: bool,
+    /// Trust only the CAs of --ca, and remove all others from ca.pem in --out
+    #[arg(long)]
+    only_ca: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -152,8 +185,11 @@ pub struct Revoke {
 pub struct Readmit {
     /// ROLE/NAME, such as host/web-1
     identity: Identity,
-    /// Accept certificates issued at or after this Unix time (`date +%s`); 0 accepts all
-    #[arg(long, value_name = "SECONDS")]
+    /// The fingerprint of the new key, which `cluster issue` and `login` print
+    #[arg(long, value_name = "FINGERPRINT")]
+    key: Option<Fingerprint>,
+    /// Instead accept certificates dated at or after this Unix time (`date +%s`); 0 accepts all
+    #[arg(long, value_name = "SECONDS", conflicts_with = "key")]
     since: Option<u32>,
 }
 
@@ -192,7 +228,26 @@ impl ClusterCommand {
             Self::Issue(command) => command.run(cx),
             Self::Revoke(command) => command.run(cx).await,
             Self::Readmit(command) => command.run(cx).await,
+            Self::Init(command) => Err(command.run("init")),
+            Self::Token(command) => Err(command.run("token")),
+            Self::DropCa(DropCa { ca, force }) => {
+                let ca = ca.map_or_default(|ca| ca.to_string());
+                let answer = cx.client.drop_ca(v1::DropCaRequest { ca, force: *force }).await?;
+                Ok(cx.show(&answer, || format!("dropped the CA {}\n", answer.dropped.join(", "))))
+            }
         }
+    }
+}
+
+impl ForDaemon {
+    /// Replaces this process with the `ballastd` beside this program. Returns only if that fails.
+    fn run(&self, command: &str) -> Failure {
+        let program = std::env::current_exe().unwrap_or_default().with_file_name("ballastd");
+        let error = std::process::Command::new(&program).arg(command).args(&self.arguments).exec();
+        Failure::Failed(format!(
+            "cannot run {}: {error}. Run this command on a storage node",
+            program.display()
+        ))
     }
 }
 
@@ -234,13 +289,19 @@ impl Issue {
     fn run(&self, cx: &Context) -> Result<String, Failure> {
         let (identity, lifetime) = (Identity::new(self.role, &self.name)?, self.days * DAY_SECONDS);
         let (addresses, issued) = (self.address.clone(), now_ms() / 1000);
-        let order = Order { identity, addresses, issued, lifetime: Duration::from_secs(lifetime) };
-        Authority::read(&self.ca)?.issue(&order, &Key::generate()?)?.write(&self.out)?;
+        let order =
+            Order { addresses, ..Order::new(identity, issued, Duration::from_secs(lifetime)) };
+        let key = match self.keep_key {
+            true => Key::from_pem(Files::read(&self.out)?.key())?,
+            false => Key::generate()?,
+        };
+        let files = Authority::read(&self.ca)?.issue(&order, &key)?;
+        if self.only_ca { files.overwrite(&self.out) } else { files.write(&self.out) }?;
         let (identity, folder) = (order.identity.to_string(), self.out.display().to_string());
-        let expires_at_ms = (issued + lifetime) * 1000;
-        Ok(cx.show(&object!(identity, expires_at_ms, folder), || {
+        let (expires_at_ms, key) = ((issued + lifetime) * 1000, key.fingerprint().to_string());
+        Ok(cx.show(&object!(identity, expires_at_ms, folder, key), || {
             format!(
-                "{folder} has a certificate for {identity}, valid until {}\n",
+                "{folder} has a certificate for {identity} with the key {key}, valid until {}\n",
                 show_time(expires_at_ms)
             )
         }))
@@ -306,10 +367,15 @@ impl Readmit {
     async fn run(&self, cx: &Context) -> Result<String, Failure> {
         let readmitted = self.identity.to_string();
         let since_ms = self.since.map(|seconds| u64::from(seconds) * 1000);
-        let request = v1::ReadmitRequest { identity: readmitted.clone(), since_ms };
+        let key = self.key.map_or_default(|key| key.to_string());
+        let request = v1::ReadmitRequest { identity: readmitted.clone(), since_ms, key };
         let was_revoked = cx.client.readmit(request).await?.was_revoked;
         Ok(cx.show(&object!(readmitted, was_revoked), || match was_revoked {
             false => format!("{readmitted} is not revoked\n"),
+            true if self.key.is_some() => format!(
+                "{readmitted} is readmitted with this key only. If you renew its certificate with \
+                 `ballastctl cluster issue`, add --keep-key\n"
+            ),
             true => format!(
                 "{readmitted} is readmitted. `ballastctl cluster tls` shows which certificates \
                  are accepted\n"
@@ -352,19 +418,45 @@ fn security_text(security: &v1::GetSecurityResponse) -> String {
     let plain = |(traffic, count)| format!("{count} {traffic}");
     let nodes = table! { for node in &security.nodes;
         "NODE" => node.node,
+        "CERTIFICATE FROM" => or_dash(node.begins_at_ms.map(show_time)),
         "CERTIFICATE UNTIL" => node.expires_at_ms.map_or(no_date(node.answers), show_time),
         "FILE REQUIRES" => or_dash(node.requires.then_some("TLS")),
         "PLAIN CONNECTIONS" => or_dash(joined(node.plain.iter().map(plain))),
         "PLAIN HOSTS" => or_dash(joined(&node.plain_hosts)),
     };
+    let authorities = authorities_text(security);
     if security.revocations.is_empty() {
-        return format!("{head}\n{nodes}");
+        return format!("{head}\n{nodes}{authorities}");
     }
-    let since = |ms| format!("issued from {}", show_time(ms));
+    let admitted = |revocation: &v1::Revocation| match revocation.readmitted_from_ms {
+        Some(ms) => format!("issued from {}", show_time(ms)),
+        None if revocation.readmitted_key.is_empty() => "none".to_owned(),
+        None => format!("for the key {}", revocation.readmitted_key),
+    };
     let revocations = table! { for revocation in &security.revocations;
         "REVOKED" => revocation.identity,
         "AT" => show_time(revocation.at_ms),
-        "CERTIFICATES THAT COUNT" => revocation.readmitted_from_ms.map_or("none".to_owned(), since),
+        "CERTIFICATES THAT COUNT" => admitted(revocation),
     };
-    format!("{head}\n{nodes}\n{revocations}")
+    format!("{head}\n{nodes}{authorities}\n{revocations}")
+}
+
+/// Each CA that a node trusts or the cluster has dropped, after an empty line.
+fn authorities_text(security: &v1::GetSecurityResponse) -> String {
+    let trusted = security.nodes.iter().flat_map(|node| &node.trusted_cas);
+    let all = std::collections::BTreeSet::from_iter(trusted.chain(&security.dropped_cas));
+    if all.is_empty() {
+        return String::new();
+    }
+    let nodes = |such: &dyn Fn(&v1::NodeSecurity) -> bool| {
+        or_dash(joined(security.nodes.iter().filter(|node| such(node)).map(|node| &node.node)))
+    };
+    let table = table! { for ca in all;
+        "CA" => ca,
+        "STATE" => if security.dropped_cas.contains(ca) { "dropped" } else { "trusted" },
+        "IN THE FILES OF" => nodes(&|node| node.trusted_cas.contains(ca)),
+        "ISSUER OF" => nodes(&|node| node.issuer == **ca),
+        "KEY ON" => nodes(&|node| node.signer == **ca),
+    };
+    format!("\n{table}")
 }

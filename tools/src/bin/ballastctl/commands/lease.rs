@@ -171,6 +171,10 @@ impl AcquireLease {
     }
 }
 
+/// Stands in for the command of nvme-cli where all nodes would refuse that command.
+const NVME_NEEDS_SECRETS: &str =
+    "nvme-cli has no TLS; see \"NVMe hosts without TLS\" in docs/guide/security.md";
+
 /// Shows a lease, and how its host connects.
 async fn show_granted(
     cx: &Context,
@@ -202,6 +206,10 @@ async fn show_granted(
     let shown_uri =
         if needs_tls { cluster::shown_uri(client, uri.as_deref()).await } else { uri.clone() };
     let nbd_command = server.map(|server| nbd_line(&server, &export));
+    let nvme_line = nvme.as_ref().map(|nvme| match nvme.secrets.is_none() && shown_uri != uri {
+        true => NVME_NEEDS_SECRETS.to_owned(),
+        false => nvme.command.clone(),
+    });
     Ok(cx.show(&object!(lease, export, uri, nbd_command, nvme), || {
         fields(&present([
             ("Volume", Some(lease.volume.clone())),
@@ -211,7 +219,7 @@ async fn show_granted(
             ("Acquired", Some(show_time(lease.acquired_at_ms))),
             ("By force", non_empty(&lease.reason).cloned()),
             ("By NBD", nbd_command.clone()),
-            ("By NVMe", nvme.as_ref().map(|nvme| nvme.command.clone())),
+            ("By NVMe", nvme_line),
             ("By NVMe", why_no_nvme(&nodes)),
             // These come last, because scripts take the last word of the output.
             ("NBD export", Some(export.clone())),

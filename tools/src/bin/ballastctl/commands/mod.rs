@@ -102,6 +102,8 @@ pub enum Command {
     /// Create a cluster, and manage its feature level, settings and certificates
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// Get a certificate for this machine or user with a join token, or renew it
+    Login(crate::login::Login),
     /// Show the cluster's health, and the reason for each problem
     Status(status::StatusFlags),
     /// Serve the web UI until Ctrl-C
@@ -145,8 +147,8 @@ pub struct UiFlags {
 impl Command {
     /// These commands must work while the caller's own certificate is missing.
     pub fn makes_certificates(&self) -> bool {
-        use cluster::ClusterCommand::{InitCa, Issue};
-        matches!(self, Self::Cluster(InitCa(_) | Issue(_)))
+        use cluster::ClusterCommand::{Init, InitCa, Issue, Token};
+        matches!(self, Self::Cluster(Init(_) | InitCa(_) | Issue(_) | Token(_)))
     }
 
     /// Prompts for confirmation if the command is destructive and lacks `--yes`.
@@ -202,6 +204,7 @@ impl Command {
             Self::SupportBundle => support_bundle::collect(cx).await,
             Self::Completions { shell } => Ok(completions(*shell)),
             Self::Ui(_) => unreachable!("the web UI has no time-out, so `main` starts it"),
+            Self::Login(_) => unreachable!("a login has no client yet, so `main` runs it"),
         }
     }
 }

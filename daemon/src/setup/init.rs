@@ -1,0 +1,155 @@
+//! `ballastctl cluster init`: makes a CA, and a new cluster unless this machine is a node already.
+
+use ballast_api::v1;
+use ballast_block::ClusterId;
+use ballast_node::cluster::security::FINGERPRINTS_LEVEL;
+use ballast_node::offline::join;
+use ballast_secure::at_rest::{read_key_folder, write_new_key};
+use ballast_secure::{Authority, Key, NVME_KEY, Role, Trust};
+
+use super::{Draft, check_machine, has_pool, own_ca, own_name, service};
+use crate::cli::InitArguments;
+use crate::config::HostsNeed;
+use crate::error::DaemonError;
+use crate::joining::disks;
+use crate::logging::say;
+use crate::process::{forbid_core_dumps, wall_ms};
+use crate::run::block_on;
+use crate::settings::Settings;
+use crate::shard::run_here;
+use crate::tokens::{DEFAULT_LIFETIME, new_token};
+
+fn refusal<T>(why: impl Into<String>) -> Result<T, DaemonError> {
+    Err(DaemonError::SetUp(why.into()))
+}
+
+pub fn init(arguments: &InitArguments) -> Result<(), DaemonError> {
+    forbid_core_dumps();
+    let mut draft = Draft::open(&arguments.setup)?;
+    let cluster = cluster_id(&draft)?;
+    draft.complete(cluster, &[])?;
+    let takes_secrets = arguments.nvme_hosts == HostsNeed::Authenticated;
+    draft.allow_hosts(&[], takes_secrets);
+    let settings = draft.settings()?;
+    check_machine(&draft, &settings)?;
+    draft.set_name(own_name(&settings));
+    let is_new = disks::any_owner(&settings).is_none();
+    if !has_pool(&settings) && (!is_new || own_ca(&settings).has_peers()) {
+        return Err(DaemonError::HasPeers);
+    }
+    let members = match arguments.new_ca {
+        true => Some(add_ca(&settings)?),
+        false => make_first_ca(&settings, is_new)?,
+    };
+    if takes_secrets {
+        make_nvme_key(&settings)?;
+    }
+    draft.write()?;
+    if is_new {
+        let grant = run_here(async |env| join::create(&env, settings.first()).await)??;
+        disks::format_missing(&settings, &grant)?;
+    }
+    let state = service::start(&arguments.setup, &settings)?;
+    let done = if members.is_some() { "Created a CA for" } else { "Created" };
+    say(&format!("{done} cluster {cluster}. Node {} {state}.", own_name(&settings)));
+    let (others, command) = match members {
+        Some(members) => (members.saturating_sub(1), "ballastd join"),
+        None => (arguments.nodes - 1, "ballastd join --disk DISK"),
+    };
+    if others > 0 {
+        let token = new_token(&settings, Role::Node, None, others, DEFAULT_LIFETIME)?;
+        let nodes = if others == 1 { "node" } else { "nodes" };
+        say(&format!("Within 1 h, run `{command}` on {others} more {nodes}, with this token:"));
+        say(&token.text());
+    }
+    Ok(())
+}
+
+/// The id in the configuration, or in the CA of a run that was killed, or else a new one.
+fn cluster_id(draft: &Draft<'_>) -> Result<ClusterId, DaemonError> {
+    Ok(match &draft.old {
+        Some(old) => old.cluster,
+        None if draft.ca_folder().exists() => Authority::read(&draft.ca_folder())?.cluster(),
+        None => run_here(async |env| {
+            let bytes =
+                (u128::from(env.random_u64()) << 64 | u128::from(env.random_u64())).to_le_bytes();
+            ClusterId(uuid::Builder::from_random_bytes(bytes).into_uuid())
+        })?,
+    })
+}
+
+fn new_authority(settings: &Settings) -> Result<Authority, DaemonError> {
+    Ok(Authority::new(settings.file.cluster, Key::generate()?, wall_ms() / 1000)?)
+}
+
+/// The nodes of the running cluster, which must be able to enrol them.
+fn members(settings: &Settings) -> Result<Vec<v1::NodeSecurity>, DaemonError> {
+    block_on(async {
+        let client = service::client(settings)?;
+        let level = client.cluster_level(Default::default()).await?.level;
+        if level < FINGERPRINTS_LEVEL.0 {
+            return refusal(format!(
+                "join tokens need feature {FINGERPRINTS_LEVEL}, and the cluster is at level \
+                 {level}: update all nodes, and run `ballastctl cluster level --raise`"
+            ));
+        }
+        Ok(client.get_security(Default::default()).await?.nodes)
+    })
+}
+
+/// Makes the CA of a new cluster or of an open one, unless an earlier run has. Returns the number
+/// of nodes if the cluster is an open one.
+fn make_first_ca(settings: &Settings, is_new: bool) -> Result<Option<u8>, DaemonError> {
+    let own = own_ca(settings);
+    let earlier = own.authority()?;
+    let is_open = !is_new
+        && (earlier.is_none() || settings.file.tls.as_ref().is_some_and(|tls| !tls.require));
+    let members = is_open.then(|| members(settings)).transpose()?;
+    // A second CA would split the cluster.
+    for node in members.iter().flatten().filter(|_| earlier.is_none()) {
+        let name = &node.node;
+        if !node.answers {
+            return refusal(format!(
+                "{name} does not answer, and may have a CA already: start {name}"
+            ));
+        }
+        if node.expires_at_ms.is_some() {
+            return refusal(format!(
+                "{name} has a certificate, so the cluster has a CA already. Run `ballastd join` \
+                 here, with a token from {name}. To replace the CA, add --new-ca"
+            ));
+        }
+    }
+    let key = own.files().is_none().then(Key::generate).transpose()?;
+    own.adopt(&earlier.map_or_else(|| new_authority(settings), Ok)?, &Trust::default(), key)?;
+    Ok(members.map(|members| members.len() as u8))
+}
+
+/// Adds a CA beside the one of the node's certificate, unless an earlier run has. Returns the
+/// number of nodes.
+fn add_ca(settings: &Settings) -> Result<u8, DaemonError> {
+    let own = own_ca(settings);
+    let Some(files) = own.files().filter(|_| has_pool(settings)) else {
+        return refusal("this machine is not a node with a certificate: omit --new-ca");
+    };
+    let (issuer, members) = (files.certified()?.issuer, members(settings)?);
+    let earlier = own.authority()?.filter(|ca| ca.fingerprint() != issuer);
+    let is_newer = |node: &&v1::NodeSecurity| !node.signer.is_empty() && node.signer != node.issuer;
+    if let Some(other) = members.iter().find(is_newer).filter(|_| earlier.is_none()) {
+        return refusal(format!(
+            "{0} has a new CA already. Run `ballastd join` here, with a token from {0}",
+            other.node
+        ));
+    }
+    own.adopt(&earlier.map_or_else(|| new_authority(settings), Ok)?, &Trust::default(), None)?;
+    Ok(members.len() as u8)
+}
+
+fn make_nvme_key(settings: &Settings) -> Result<(), DaemonError> {
+    let folder = &settings.file.keys.dir;
+    let made = read_key_folder(folder).and_then(|files| {
+        let exists = files.iter().flatten().any(|file| file.name == NVME_KEY);
+        (!exists).then(|| write_new_key(folder, NVME_KEY)).transpose()
+    });
+    made.map(drop).or_else(|error| refusal(error.to_string()))
+}
