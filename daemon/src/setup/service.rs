@@ -1,9 +1,11 @@
 //! Starts the node through systemd, or restarts a node that runs with an older configuration.
 
+use std::os::unix::net::UnixStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use ballast_api::{Client, v1};
+use tonic::Status;
 
 use super::{own_ca, own_name};
 use crate::cli::SetupArguments;
@@ -20,13 +22,14 @@ const NOTICE_MAX: Duration = Duration::from_secs(3);
 /// How long the command waits until a node may stop, and until a started node is active.
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
-/// A client of this machine's node. A node that still runs without TLS may have no local socket.
-pub fn client(settings: &Settings) -> Result<Client, DaemonError> {
-    let socket =
-        settings.file.listen.local.as_deref().unwrap_or(ballast_api::LOCAL_SOCKET.as_ref());
-    let socket = std::path::absolute(socket).ok().map(|path| format!("unix:{}", path.display()));
-    let client = Client::new(socket.into_iter().chain(settings.own_endpoint()));
-    client.map_err(|error| DaemonError::SetUp(error.to_string()))
+/// A client of this machine's node, as that runs now. A node without TLS may have no local socket.
+pub fn client(settings: &Settings) -> Result<Client, Status> {
+    let socket = settings.file.listen.local.as_deref();
+    let socket = std::path::absolute(socket.unwrap_or(ballast_api::LOCAL_SOCKET.as_ref()))?;
+    let is_open = settings.file.tls.as_ref().is_some_and(|tls| !tls.require);
+    let plain = settings.own_endpoint().filter(|_| is_open && UnixStream::connect(&socket).is_err());
+    let client = Client::new([plain.unwrap_or_else(|| format!("unix:{}", socket.display()))]);
+    client.map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 /// Returns the end of a sentence that says what the node does now.
@@ -35,7 +38,7 @@ pub fn start(arguments: &SetupArguments, settings: &Settings) -> Result<String, 
     let name = own_name(settings);
     block_on(async {
         let client = client(settings)?;
-        let is_active = async || is_active(&client, name, &ca).await;
+        let is_active = async || is_active(settings, &ca).await;
         let runs = client.get_security(Default::default()).await.is_ok();
         if runs && until(NOTICE_MAX, is_active).await.is_ok() {
             return enable(arguments).map(|()| "is active".to_owned());
@@ -92,12 +95,13 @@ async fn until(limit: Duration, check: impl AsyncFn() -> Result<(), String>) -> 
     }
 }
 
-fn message(status: tonic::Status) -> String {
+fn message(status: Status) -> String {
     status.message().to_owned()
 }
 
 /// Passes if the node has its pool in the cluster, and signs with that CA.
-async fn is_active(client: &Client, name: &str, ca: &str) -> Result<(), String> {
+async fn is_active(settings: &Settings, ca: &str) -> Result<(), String> {
+    let (client, name) = (client(settings).map_err(message)?, own_name(settings));
     let nodes = client.list_nodes(Default::default()).await.map_err(message)?.nodes;
     let has_pool = |node: &v1::Node| node.state() == v1::NodeState::Active && node.pools > 0;
     if !nodes.iter().any(|node| node.name == name && has_pool(node)) {
