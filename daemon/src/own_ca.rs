@@ -22,12 +22,16 @@ use ballast_secure::{
 
 use crate::address::host_of;
 use crate::config::HostsNeed;
+use crate::disk::folder_of;
 use crate::process::wall_ms;
 use crate::settings::{PEERS_FILE, Settings};
 use crate::shard::Shard;
 
 /// How often the node looks for a new CA, and at the cluster's state.
 const POLL: Duration = Duration::from_secs(1);
+
+/// In the node's certificate folder: the key for its first certificate from a new CA.
+const NEXT_KEY: &str = "next-key.pem";
 
 #[derive(Clone)]
 pub struct OwnCa {
@@ -89,41 +93,46 @@ impl OwnCa {
 
     pub fn write_peers(&self, peers: &[String]) -> Result<(), CertificateError> {
         let text = String::from_iter(peers.iter().map(|peer| format!("{peer}\n")));
-        Folder::lock(&self.beside("."))?.write(PEERS_FILE, text.as_bytes())
+        Folder::lock(folder_of(&self.ca))?.write(PEERS_FILE, text.as_bytes())
     }
 
-    /// Takes a CA, and trusts the CAs of `trust` too. With a `key`, the node's certificate is for
-    /// that key and from that CA at once. Otherwise the node keeps its certificate until the
-    /// cluster drops that certificate's CA.
-    pub fn adopt(
+    /// Takes a CA, trusts the CAs of `trust` too, and uses a certificate for `key` from now on.
+    pub fn switch_to(
         &self,
         authority: &Authority,
         trust: &Trust,
-        key: Option<Key>,
+        key: &Key,
     ) -> Result<(), CertificateError> {
-        let lock = self.lock()?;
-        if self
-            .authority()
-            .ok()
-            .flatten()
-            .is_none_or(|own| own.fingerprint() != authority.fingerprint())
-        {
-            authority.install(&self.ca)?;
-        }
-        let (mut files, mut all) = match key {
-            Some(key) => (authority.issue(&self.order(Role::Node)?, &key)?, Trust::default()),
-            None => {
-                let files = Files::read(&self.tls)?;
-                let own = Trust::from_pem(&files.trust)?;
-                (files, own)
-            }
-        };
-        all.add(trust);
-        all.add(&authority.trust());
-        files.trust = all.pem();
+        let lock = self.install(authority)?;
+        lock.remove(NEXT_KEY)?;
+        let (mut files, mut trust) =
+            (authority.issue(&self.order(Role::Node)?, key)?, trust.clone());
+        trust.add(&authority.trust());
+        files.trust = trust.pem();
         files.overwrite(&self.tls)?;
         drop(lock);
         self.renew(&Rules::default(), false).map(drop)
+    }
+
+    /// Takes a CA, and keeps the node's certificate until the cluster drops that certificate's CA.
+    /// The node then switches to `next_key`, because its present key may have been stolen too.
+    pub fn prepare(
+        &self,
+        authority: &Authority,
+        next_key: Option<&Key>,
+    ) -> Result<(), CertificateError> {
+        let lock = self.install(authority)?;
+        next_key.map(|key| lock.write(NEXT_KEY, &key.pem())).transpose()?;
+        drop(lock);
+        self.renew(&Rules::default(), false).map(drop)
+    }
+
+    fn install(&self, authority: &Authority) -> Result<Folder, CertificateError> {
+        let (lock, own) = (self.lock()?, self.authority().ok().flatten());
+        if own.is_none_or(|own| own.fingerprint() != authority.fingerprint()) {
+            authority.install(&self.ca)?;
+        }
+        Ok(lock)
     }
 
     fn order(&self, role: Role) -> Result<Order, CertificateError> {
@@ -137,13 +146,16 @@ impl OwnCa {
     /// Signs what is due, and returns the CA if that can sign. At a start the node's certificate is
     /// always due, because the node may have a new address.
     fn renew(&self, rules: &Rules, is_start: bool) -> Result<Option<Authority>, CertificateError> {
-        let _lock = self.lock()?;
+        let lock = self.lock()?;
         let distrusts =
             |ca: ballast_secure::Fingerprint, degree| rules.distrusts(&ca.to_string(), degree);
         let usable = |authority: &Authority| !distrusts(authority.fingerprint(), Distrust::Retired);
         let Some(authority) = self.authority()?.filter(usable) else { return Ok(None) };
         let node = Files::read(&self.tls)?;
-        let (key, mut trust) = (Key::from_pem(node.key())?, Trust::from_pem(&node.trust)?);
+        let switches = !node.certified().is_ok_and(|own| !distrusts(own.issuer, Distrust::Retired));
+        let next_key = lock.read(NEXT_KEY)?.filter(|_| switches);
+        let key_text = next_key.clone().unwrap_or_else(|| node.key().to_vec().into());
+        let (key, mut trust) = (Key::from_pem(&key_text)?, Trust::from_pem(&node.trust)?);
         trust.add(&authority.trust());
         trust.remove(|ca| distrusts(ca, Distrust::Dropped));
         let client = self.beside(CLIENT_FOLDER);
@@ -152,7 +164,7 @@ impl OwnCa {
         for (role, folder) in [(Role::Node, &self.tls)].into_iter().chain(client) {
             let (order, old) = (self.order(role)?, Files::read(folder).ok());
             let chain = old.as_ref().map_or_default(|old| old.chain.clone());
-            let mut new = Files::new(trust.pem(), chain, node.key().to_vec().into());
+            let mut new = Files::new(trust.pem(), chain, key_text.clone());
             let is_due = match new.certified() {
                 Ok(own) if own.issuer != authority.fingerprint() => {
                     distrusts(own.issuer, Distrust::Retired)
@@ -172,6 +184,7 @@ impl OwnCa {
                 new.overwrite(folder)?;
             }
         }
+        next_key.map(|_| lock.remove(NEXT_KEY)).transpose()?;
         Ok(Some(authority))
     }
 

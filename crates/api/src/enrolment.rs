@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ballast_secure::{CertificateError, Certificates, Files, Key, Token};
-use tonic::Status;
+use jiff::Timestamp;
+use tonic::{Code, Status};
 
-use crate::{Client, v1};
+use crate::{Client, reason_of, v1};
 
 /// The file with the cluster's endpoints, in a certificate folder that `ballastctl login` wrote.
 pub const ENDPOINTS_FILE: &str = "endpoints";
@@ -31,7 +32,10 @@ pub async fn enroll(
     let request = v1::EnrollRequest { signing_request, secret, ..request };
     let answer = client.with_deadline(deadline).enroll(request).await.map_err(|status| {
         let (cluster, why) = (token.certified().cluster, status.message());
-        Status::new(status.code(), format!("cannot enrol in cluster {cluster}: {why}"))
+        let is_about_time = status.code() == Code::Unauthenticated
+            || reason_of(&status).is_some_and(|reason| reason == "CLOCKS_DIFFER");
+        let times = is_about_time.then(|| times(token)).unwrap_or_default();
+        Status::new(status.code(), format!("cannot enrol in cluster {cluster}: {why}{times}"))
     })?;
     let files = Files::new(token.files().trust.clone(), answer.certificate.clone(), key.pem());
     // A token may trust an older CA too, whose thief could pose as a node.
@@ -39,4 +43,12 @@ pub async fn enroll(
         true => Ok((files, answer)),
         false => Err(Status::internal("the node has answered with a certificate of another CA")),
     }
+}
+
+/// What shows which clock is wrong.
+fn times(token: &Token) -> String {
+    let [from, to] = [token.certified().issued, token.certified().expires]
+        .map(|second| Timestamp::from_second(second as i64).unwrap_or_default());
+    let now = Timestamp::now();
+    format!(" (the token lasts from {from} to {to}, and this machine's clock shows {now:.0})")
 }

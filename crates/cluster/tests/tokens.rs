@@ -14,7 +14,13 @@ fn use_token(token: u64, identity: &str, key: &str) -> UseToken {
     let (identity, key, secret, from) =
         (identity.into(), key.into(), "s".into(), "10.0.0.9:1".into());
     let used = TokenUse { token, expires: 100 + token, identity, key, secret, at_ms: 7, from };
-    UseToken { is_node: used.identity.starts_with("node/"), used, uses: 1, may_exist: false }
+    UseToken {
+        is_node: used.identity.starts_with("node/"),
+        used,
+        uses: 1,
+        may_exist: false,
+        kept_key: None,
+    }
 }
 
 #[test]
@@ -59,9 +65,10 @@ fn fingerprints_v12() {
         ),
     );
     commands.push(RuleChange::ReadmitKey { identity, revoked_at_ms: 5, key }.into());
-    commands.push(UseToken { may_exist: true, ..use_token(1, "node/x", "k") }.into());
+    let kept_key = Some("j".to_owned());
+    commands.push(UseToken { may_exist: true, kept_key, ..use_token(1, "node/x", "k") }.into());
     assert!(commands.iter().all(|command| command.min_reader() == 12));
-    state.apply(revoke("host/a", 5));
+    ["host/a", "node/x"].iter().for_each(|identity| _ = state.apply(revoke(identity, 5)));
     commands.iter().for_each(|command| _ = state.apply(command.clone()));
     compare_both(include_str!("golden/fingerprints-v12.txt"), commands, state);
 }

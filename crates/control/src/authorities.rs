@@ -9,6 +9,7 @@ use ballast_cluster::health::SecurityV1;
 use ballast_cluster::security::{
     Distrust, FINGERPRINTS_LEVEL, RuleChange, Rules, identity_of_node,
 };
+use ballast_node::groups::Cover;
 use ballast_node::security::Caller;
 use ballast_secure::{Fingerprint, Role};
 
@@ -149,13 +150,17 @@ impl Control {
     /// Records that a machine outside the cluster's control has the keys of the CAs, if the nodes
     /// of this cluster hold those keys.
     pub(crate) async fn distrust_own_cas(&self, degree: Distrust) -> Result<()> {
-        let security = &self.config.security;
-        let own = security.certificates().map(|own| own.own()).filter(|own| own.is_renewable);
+        let own =
+            self.config.security.certificates().map(|own| own.own()).filter(|own| own.is_renewable);
         let Some(own) = own.filter(|_| self.state().level() >= FINGERPRINTS_LEVEL) else {
             return Ok(());
         };
-        let signer = security.signer().map(|signer| signer.authority.fingerprint());
-        let cas = signer.into_iter().chain([own.issuer]).map(|ca| ca.to_string()).collect();
+        // During a replacement, only some nodes know the new CA.
+        let seen = self.observe(Cover::All).await;
+        let reports =
+            seen.state.nodes().filter_map(|node| seen.node_report(node.id)?.security.as_ref());
+        let signers = reports.map(|report| report.signer.clone()).filter(|ca| !ca.is_empty());
+        let cas = signers.chain([own.issuer.to_string()]).collect();
         self.distrust(&cas, degree).await
     }
 }

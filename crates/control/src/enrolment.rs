@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use ballast_api::{rpc, v1 as api};
 use ballast_block::show::show_seconds;
+use ballast_cluster::security::Distrust;
 use ballast_cluster::tokens::{TokenUse, UseToken};
 use ballast_cluster::{Coded, Node, is_node_name};
 use ballast_env::network::Address;
@@ -114,7 +115,15 @@ fn name_of_node(
     }
 }
 
-fn for_node(cx: &Context, signer: &Signer) -> api::EnrolledNode {
+/// The key of a node's present certificate, if that is from another CA which is not being dropped.
+fn kept_key(cx: &Context, token: &Certified, request: &api::EnrollRequest) -> Option<String> {
+    let ca: Fingerprint = request.present_ca.parse().ok()?;
+    let counts = !cx.state().security().distrusts(&ca.to_string(), Distrust::Retired);
+    let key: Fingerprint = request.present_key.parse().ok()?;
+    (counts && ca != token.issuer).then(|| key.to_string())
+}
+
+fn for_node(cx: &Context, signer: &Signer, keeps_certificate: bool) -> api::EnrolledNode {
     let tls = cx.config.security.tls().expect("the caller has connected with TLS");
     api::EnrolledNode {
         ca_certificate: signer.authority.certificate().to_vec(),
@@ -123,6 +132,7 @@ fn for_node(cx: &Context, signer: &Signer) -> api::EnrolledNode {
         plain_hosts: tls.plain_hosts.iter().map(ToString::to_string).collect(),
         hosts_authenticate: tls.takes_secrets,
         nvme_keys: signer.nvme_keys.clone(),
+        keeps_certificate,
     }
 }
 
@@ -169,10 +179,14 @@ impl Handler for rpc::Enroll {
             at_ms,
             from: cx.origin.from.clone(),
         };
-        cx.decide(UseToken { used, uses: grant.uses.into(), is_node, may_exist }).await?;
+        let admits = |key: &String| cx.state().security().admits(&identity, key, order.issued);
+        let (uses, kept_key) = (grant.uses.into(), kept_key(cx, token, &request).filter(admits));
+        cx.decide(UseToken { used, uses, is_node, may_exist, kept_key: kept_key.clone() }).await?;
         cx.read_barrier().await?;
-        let needs_readmission = !cx.state().security().admits(&identity, &key, order.issued);
-        let node = is_node.then(|| for_node(cx, &signer));
+        let needs_readmission = !admits(&key);
+        // A removed node may repeat its first enrolment, and must not get the CA's key back.
+        let node =
+            (is_node && !needs_readmission).then(|| for_node(cx, &signer, kept_key.is_some()));
         Ok(api::EnrollResponse {
             certificate,
             endpoints: endpoints(cx).await,

@@ -327,8 +327,9 @@ impl Control {
         {
             return Err(SecurityError::TooManyRevocations.into());
         }
+        let is_absent = dead.is_some() || self.absent().contains(&node);
         self.decide(RosterCommand::Leave { node, dead: dead.is_some() }).await?;
-        if dead.is_some() {
+        if is_absent {
             self.distrust_own_cas(Distrust::LeftBehind).await?;
         }
         let is_removed = self.until(patience, |state| nodes::is_removed(state, node));

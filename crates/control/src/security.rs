@@ -78,7 +78,7 @@ fn rules(seen: &StatusReport, caller: String) -> api::GetSecurityResponse {
         identity: identity.clone(),
         at_ms: revocation.at_ms,
         readmitted_from_ms: revocation.readmitted_from.map(|second| second.saturating_mul(1000)),
-        readmitted_key: rules.admitted_keys.get(identity).cloned().unwrap_or_default(),
+        readmitted_keys: rules.admitted_keys.get(identity).into_iter().flatten().cloned().collect(),
     };
     api::GetSecurityResponse {
         required: rules.required.iter().map(Traffic::to_string).collect(),

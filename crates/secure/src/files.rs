@@ -176,6 +176,14 @@ impl Folder {
         self.path.join(name).exists().then(|| read(&self.path, name)).transpose()
     }
 
+    /// Removes a file if it is there.
+    pub fn remove(&self, name: &str) -> Result<(), CertificateError> {
+        match fs::remove_file(self.path.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(failed("remove", &self.path, name)),
+        }
+    }
+
     /// Replaces a file atomically and durably. Only the owner can read the new file.
     pub fn write(&self, name: &str, text: &[u8]) -> Result<(), CertificateError> {
         replace(&self.path, name, text)

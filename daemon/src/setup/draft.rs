@@ -88,7 +88,6 @@ impl<'a> Draft<'a> {
             Some(_) => {}
             None => self.describe_new_node(cluster, others)?,
         }
-        let is_open = self.old.as_ref().is_some_and(|old| old.tls.is_none());
         if !self.document.contains_key("tls") {
             self.document.remove("insecure");
             self.document["tls"] = table();
@@ -98,8 +97,14 @@ impl<'a> Draft<'a> {
             }
         }
         self.document["tls"]["ca"].or_insert(value(CA_FOLDER));
-        if is_open {
+        let had_no_tls = self.old.as_ref().is_some_and(|old| old.tls.is_none());
+        // Only a node that has served without TLS has peers and hosts that still need plain text.
+        if had_no_tls && joining::disks::any_owner(&self.settings()?).is_some() {
             self.document["tls"]["require"] = value(false);
+            eprintln!(
+                "ballastd: warning: this node admits callers without a certificate until the \
+                 cluster requires TLS (docs/guide/joining.md)"
+            );
         }
         Ok(())
     }

@@ -33,9 +33,17 @@ pub fn init(arguments: &InitArguments) -> Result<(), DaemonError> {
     let settings = draft.settings()?;
     check_machine(&draft, &settings)?;
     draft.set_name(own_name(&settings));
-    let is_new = disks::any_owner(&settings).is_none();
-    if !has_pool(&settings) && (!is_new || own_ca(&settings).has_peers()) {
+    // Only this command or `join` writes tls.ca, and `join` writes the peers before that.
+    let is_resumed = draft.old.as_ref().and_then(|old| old.tls.as_ref()?.ca.as_ref()).is_some();
+    let is_new = !has_pool(&settings);
+    if is_new && own_ca(&settings).has_peers() {
         return Err(DaemonError::HasPeers);
+    }
+    if is_new && !is_resumed && disks::any_owner(&settings).is_some() {
+        return refusal(
+            "this node has lost its first pool, and has further pools of its cluster: see \
+             docs/guide/pools.md. If that cluster never had a volume, run `ballastd wipe` on them",
+        );
     }
     let members = match arguments.new_ca {
         true => Some(add_ca(&settings)?),
@@ -50,6 +58,9 @@ pub fn init(arguments: &InitArguments) -> Result<(), DaemonError> {
         disks::format_missing(&settings, &grant)?;
     }
     let state = service::start(&arguments.setup, &settings)?;
+    if arguments.new_ca {
+        enrol_next_key(&settings)?;
+    }
     let done = if members.is_some() { "Created a CA for" } else { "Created" };
     say(&format!("{done} cluster {cluster}. Node {} {state}.", own_name(&settings)));
     let (others, command) = match members {
@@ -120,8 +131,11 @@ fn make_first_ca(settings: &Settings, is_new: bool) -> Result<Option<u8>, Daemon
             ));
         }
     }
-    let key = own.files().is_none().then(Key::generate).transpose()?;
-    own.adopt(&earlier.map_or_else(|| new_authority(settings), Ok)?, &Trust::default(), key)?;
+    let authority = earlier.map_or_else(|| new_authority(settings), Ok)?;
+    match own.files() {
+        Some(_) => own.prepare(&authority, None)?,
+        None => own.switch_to(&authority, &Trust::default(), &Key::generate()?)?,
+    }
     Ok(members.map(|members| members.len() as u8))
 }
 
@@ -141,8 +155,17 @@ fn add_ca(settings: &Settings) -> Result<u8, DaemonError> {
             other.node
         ));
     }
-    own.adopt(&earlier.map_or_else(|| new_authority(settings), Ok)?, &Trust::default(), None)?;
+    own.prepare(&earlier.map_or_else(|| new_authority(settings), Ok)?, None)?;
     Ok(members.len() as u8)
+}
+
+/// Gets this node a new key for the new CA, as `join` does for the others.
+fn enrol_next_key(settings: &Settings) -> Result<(), DaemonError> {
+    let (own, name) = (own_ca(settings), own_name(settings).to_owned());
+    let token = new_token(settings, Role::Node, Some(name), 1, DEFAULT_LIFETIME)?;
+    let (_, key, _) = super::join::enrol(&token, settings)?;
+    let authority = own.authority()?.expect("it has signed the token");
+    Ok(own.prepare(&authority, Some(&key))?)
 }
 
 fn make_nvme_key(settings: &Settings) -> Result<(), DaemonError> {

@@ -7,7 +7,7 @@ use ballast_api::v1;
 use ballast_env::network::Address;
 use ballast_node::cluster::is_node_name;
 use ballast_node::wipe::Holds;
-use ballast_secure::{Authority, Folder, Key, Role, Token, Trust};
+use ballast_secure::{Authority, Certified, Files, Folder, Key, Role, Token, Trust};
 
 use super::{Draft, check_machine, has_pool, own_ca, own_name, service};
 use crate::cli::JoinArguments;
@@ -39,13 +39,11 @@ pub fn join(arguments: &JoinArguments) -> Result<(), DaemonError> {
     Ok(())
 }
 
-/// The key of a node that exists. It stays, because the cluster may admit no other.
-fn present_key(settings: &Settings) -> Result<Option<Key>, DaemonError> {
-    let files = own_ca(settings).files().filter(|_| disks::any_owner(settings).is_some());
-    let is_own = |files: &ballast_secure::Files| {
-        files.certified().is_ok_and(|own| own.cluster == settings.file.cluster)
-    };
-    Ok(files.filter(is_own).map(|files| Key::from_pem(files.key())).transpose()?)
+/// The certificate of a node that exists.
+fn present_certificate(settings: &Settings) -> Option<(Files, Certified)> {
+    let files = own_ca(settings).files().filter(|_| disks::any_owner(settings).is_some())?;
+    let certified = files.certified().ok().filter(|own| own.cluster == settings.file.cluster)?;
+    Some((files, certified))
 }
 
 fn with_ca(
@@ -60,10 +58,12 @@ fn with_ca(
     let settings = draft.settings()?;
     check_machine(draft, &settings)?;
     draft.set_name(own_name(&settings));
-    let (own, key) = (own_ca(&settings), present_key(&settings)?.map_or_else(Key::generate, Ok)?);
+    // A present key stays, because the cluster may admit no other.
+    let key = present_certificate(&settings).map(|(files, _)| Key::from_pem(files.key()));
+    let (own, key) = (own_ca(&settings), key.unwrap_or_else(Key::generate)?);
     say(&format!("The key of node/{} is {}.", own_name(&settings), key.fingerprint()));
     own.write_peers(&peers)?;
-    own.adopt(authority, &Trust::default(), Some(key))?;
+    own.switch_to(authority, &Trust::default(), &key)?;
     draft.write()
 }
 
@@ -86,17 +86,14 @@ fn with_token(draft: &mut Draft<'_>, token: &Token) -> Result<(), DaemonError> {
         let name = own_name(&settings);
         return Err(DaemonError::Usage(format!("the token is not for this node, which is {name}")));
     }
-    let present = present_key(&settings)?;
-    let is_present = present.is_some();
-    let key = present.map_or_else(|| Key::for_token(&own_ca(&settings).lock()?, grant.id), Ok)?;
-    let (name, node) = ask(token, &key, &settings)?;
+    let (name, key, node) = enrol(token, &settings)?;
     let authority = Authority::from_pem(node.ca_certificate, &node.ca_key);
     let authority = authority.filter(|ca| ca.fingerprint() == token.certified().issuer);
     let authority =
         authority.ok_or_else(|| refusal("the answer lacks the key of the token's CA"))?;
     draft.set_name(&name);
     draft.set_peers(&node.peer_addresses);
-    if !is_present {
+    if present_certificate(&settings).is_none() {
         draft.allow_hosts(&node.plain_hosts, node.hosts_authenticate);
     }
     let settings = draft.settings()?;
@@ -114,7 +111,10 @@ fn with_token(draft: &mut Draft<'_>, token: &Token) -> Result<(), DaemonError> {
     let own = own_ca(&settings);
     // First, so that `cluster init` never takes the CA for that of a cluster still to be created.
     own.write_peers(&node.peer_addresses)?;
-    own.adopt(&authority, &token.trust(), (!is_present).then_some(key))?;
+    match node.keeps_certificate {
+        true => own.prepare(&authority, Some(&key))?,
+        false => own.switch_to(&authority, &token.trust(), &key)?,
+    }
     draft.write()
 }
 
@@ -122,12 +122,15 @@ fn refusal(why: impl Into<String>) -> DaemonError {
     DaemonError::SetUp(why.into())
 }
 
-/// Uses the token, and returns the node's name and what a node needs.
-fn ask(
+/// Uses the token for a new key. Returns the node's name, that key, and what else a node needs.
+pub fn enrol(
     token: &Token,
-    key: &Key,
     settings: &Settings,
-) -> Result<(String, v1::EnrolledNode), DaemonError> {
+) -> Result<(String, Key, v1::EnrolledNode), DaemonError> {
+    let key = Key::for_token(&own_ca(settings).lock()?, token.grant().id)?;
+    let present =
+        present_certificate(settings).map(|(_, own)| (own.key.to_string(), own.issuer.to_string()));
+    let (present_key, present_ca) = present.unwrap_or_default();
     let pool_id = settings.configs().find_map(|config| match pool::look(&config.pool) {
         Ok(Holds::Pool { pool, cluster, .. }) if cluster == config.cluster => {
             Some(pool.to_string())
@@ -135,9 +138,17 @@ fn ask(
         _ => None,
     });
     let (name, pool_id) = (own_name(settings).to_owned(), pool_id.unwrap_or_default());
-    let request = v1::EnrollRequest { name, pool_id, wall_ms: wall_ms(), ..Default::default() };
-    let (files, answer) =
-        block_on(async { Ok(enroll(token, key, request, Instant::now() + ENROLMENT_MAX).await?) })?;
+    let request = v1::EnrollRequest {
+        name,
+        pool_id,
+        wall_ms: wall_ms(),
+        present_key,
+        present_ca,
+        ..Default::default()
+    };
+    let (files, answer) = block_on(async {
+        Ok(enroll(token, &key, request, Instant::now() + ENROLMENT_MAX).await?)
+    })?;
     let identity = files.certified()?.identity;
     if answer.needs_readmission {
         return Err(refusal(format!(
@@ -146,5 +157,5 @@ fn ask(
             key.fingerprint()
         )));
     }
-    Ok((identity.name().to_owned(), answer.node.unwrap_or_default()))
+    Ok((identity.name().to_owned(), key, answer.node.unwrap_or_default()))
 }

@@ -27,7 +27,8 @@ pub fn client(settings: &Settings) -> Result<Client, Status> {
     let socket = settings.file.listen.local.as_deref();
     let socket = std::path::absolute(socket.unwrap_or(ballast_api::LOCAL_SOCKET.as_ref()))?;
     let is_open = settings.file.tls.as_ref().is_some_and(|tls| !tls.require);
-    let plain = settings.own_endpoint().filter(|_| is_open && UnixStream::connect(&socket).is_err());
+    let plain =
+        settings.own_endpoint().filter(|_| is_open && UnixStream::connect(&socket).is_err());
     let client = Client::new([plain.unwrap_or_else(|| format!("unix:{}", socket.display()))]);
     client.map_err(|error| Status::invalid_argument(error.to_string()))
 }

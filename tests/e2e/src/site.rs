@@ -20,6 +20,7 @@ if [[ $1 != enable ]] && runs; then
     while runs; do sleep 0.05; done
 fi
 if [[ $1 != stop ]] && ! runs; then
+    unset FAKETIME_SHARED # It names memory that ends with this script.
     setsid ${BALLASTD:-ballastd} run --config /etc/ballast/ballastd.toml </dev/null &>>log &
     echo $! >/run/ballastd.pid
 fi
@@ -27,7 +28,8 @@ fi
 
 const BOOT: &str = "cd \"$0\" && mkdir -p etc work && hostname \"$1\" && ip link set lo up &&
     mount -t overlay -o lowerdir=/etc,upperdir=etc,workdir=work etc /etc &&
-    mount -t tmpfs run /run && truncate -s 384M disk && echo up && { sleep infinity & wait; }";
+    mount -t tmpfs run /run && mount -t tmpfs shm /dev/shm &&
+    truncate -s 384M disk && echo up && { sleep infinity & wait; }";
 
 pub struct Site {
     hosts: Vec<Option<Running>>,

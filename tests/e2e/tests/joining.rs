@@ -26,12 +26,6 @@ fn log_in(node: &mut Shell, client: &mut Shell, identity: &str) {
     client.run("ballastctl login <../token");
 }
 
-/// Reads the start of a volume with libnbd, which checks the node's dates and address.
-fn read_through(shell: &mut Shell, node: u8) -> String {
-    let uri = format!("nbds://10.0.0.{node}/db@ro?tls-certificates=/etc/ballast/client");
-    shell.run(&format!("nbdcopy '{uri}' copy && head -c 5 copy"))
-}
-
 #[test]
 fn six_commands_lead_to_a_mounted_volume_and_only_certificates_get_in() {
     let mut site = Site::new("join-six");
@@ -51,7 +45,7 @@ fn six_commands_lead_to_a_mounted_volume_and_only_certificates_get_in() {
     assert_refused(&web, JOIN, "is used up: node/node-c enrolled with it");
 
     assert_refused(&web, "ballastctl --endpoint 10.0.0.2 volume list", "requires TLS");
-    assert_refused(&web, "nbdinfo nbd://10.0.0.2/db@ro", "TLS");
+    assert_refused(&web, "qemu-img info nbd://10.0.0.2/db", "requires TLS for hosts");
     web.run_failing("curl -sS --noproxy '*' http://10.0.0.2:7432/metrics");
     web.write("plain.toml", &a.run("sed '/^.tls/,$d; s/^name.*/insecure = true/; /^address/d; s/node-a.disk/web-1\\/disk/' /etc/ballast/ballastd.toml"));
     assert_refused(&web, "ballastd format --config plain.toml", "requires TLS");
@@ -80,6 +74,14 @@ mod long {
     use ballast_e2e::verify::Verify;
 
     use super::*;
+
+    /// Reads the start of the volume with libnbd, which checks the node's dates and address.
+    fn read_through(shell: &mut Shell, node: u8) -> String {
+        shell.run("epoch=$(ballastctl volume attach db --host desk -o json | jq .lease.epoch)");
+        let uri =
+            format!("nbds://10.0.0.{node}/db@lease=$epoch?tls-certificates=/etc/ballast/client");
+        shell.run(&format!("nbdcopy \"{uri}\" copy && head -c 5 copy"))
+    }
 
     /// Three nodes with the volume `db`, which begins with `hello`, and an administrator's machine.
     fn cluster(site: &mut Site, before: &str) -> [Shell; 4] {
@@ -214,7 +216,8 @@ mod long {
     fn two_years_pass_without_the_first_node_and_a_wrong_clock_heals() {
         let mut site = Site::new("join-years");
         let clock = "echo +0d >../clock; FAKETIME_TIMESTAMP_FILE=$PWD/../clock FAKETIME_NO_CACHE=1 \
-            FAKETIME_DONT_FAKE_MONOTONIC=1 LD_PRELOAD=$(echo /usr/lib/*/faketime/libfaketimeMT.so.1)";
+            FAKETIME_DONT_FAKE_MONOTONIC=1 \
+            LD_PRELOAD=$(echo /usr/lib/*/faketime/libfaketimeMT.so.1)";
         let [_, mut b, mut c, mut desk] = cluster(&mut site, clock);
         site.power_off(1);
         let begins = |desk: &mut Shell, node: usize| {
@@ -265,6 +268,8 @@ mod long {
         thief.run(as_eve);
 
         let device = b.run("ballastctl volume map db").trim().to_owned();
+        let keys = "sha256sum ../node-[abc]/etc/ballast/tls/key.pem | cut -c -64";
+        let old_keys = a.run(keys);
         let [new_ca, drop_ca] = Section::of("joining", "Replacing the CA").all();
         a.run(&format!("{new_ca} >../token"));
         until_status(&mut a, "cas-differ");
@@ -283,6 +288,10 @@ mod long {
         desk.run(&drop_ca);
 
         thief.run_failing(as_eve);
+        assert!(
+            a.run(keys).lines().all(|key| !old_keys.contains(key)),
+            "a stolen key still counts"
+        );
         b.run(&format!("echo again | dd of={device} conv=fsync && ballastctl volume unmap db"));
         site.power_off(5);
         until_true("the removal", 60, || {
@@ -298,6 +307,53 @@ mod long {
             "1\n"
         );
         assert_eq!(read_through(&mut desk, 3), "again");
+    }
+
+    #[test]
+    fn a_node_that_was_revoked_or_has_missed_the_new_ca_returns_with_a_new_key() {
+        let mut site = Site::new("join-return");
+        let [mut a, mut b, mut c, _desk] = cluster(&mut site, "true");
+        c.run("cp -r /etc/ballast/client stolen");
+        a.run("ballastctl cluster revoke node/node-c --force && ballastctl cluster token node >../token");
+        let said = c.run_failing("ballastd join <../token");
+        a.run(said.split('`').nth(1).unwrap());
+        c.run("ballastd join <../token");
+        assert_refused(
+            &c,
+            "ballastctl --endpoint 10.0.0.1 --tls-dir stolen status",
+            "only one other key",
+        );
+
+        // The readmitted key counts until the switch, or this cluster would have no majority.
+        b.run("systemctl stop ballastd");
+        c.run("ballastctl cluster init --new-ca >../token");
+        a.run("ballastd join <../token");
+        assert_refused(&a, "ballastctl cluster drop-ca", "node-b is unreachable");
+        a.run("ballastctl cluster drop-ca --force");
+        b.run("systemctl enable ballastd");
+        until_true("a majority", 60, || {
+            a.run("ballastctl plan resume && echo done || true").contains("done")
+        });
+        b.run("ballastd join <../token");
+        until_well(&mut a, 3);
+    }
+
+    #[test]
+    fn an_unfinished_configuration_opens_no_cluster_and_makes_no_second_one() {
+        let mut site = Site::new("join-files");
+        let [mut a, mut b] = ["node-a", "node-b"].map(|name| site.boot(name));
+        // As after a kill between the two formats, of which that of the first pool comes last.
+        let init = format!("{INIT} --disk second --nodes 2");
+        a.run(&format!(
+            "truncate -s 384M second; {init} --no-start; rm disk; truncate -s 384M disk"
+        ));
+        a.run(&format!("{init} >../token"));
+        let cluster = a.run("grep ^cluster /etc/ballast/ballastd.toml");
+        let pool = b.run("echo -n $PWD/disk");
+        b.write("file", &format!("{cluster}join = ['10.0.0.1:7430']\ninsecure = true\npool = '{pool}'\nlisten.grpc = '0.0.0.0:7431'"));
+        b.run("install -D file /etc/ballast/ballastd.toml; ballastd join <../token");
+        until_status(&mut a, "3 of 3 ok");
+        assert_refused(&b, "ballastctl --endpoint 10.0.0.2 volume list", "requires TLS");
     }
 
     #[test]
@@ -384,7 +440,10 @@ mod long {
         let guide = Section::of("joining", "Closing an open cluster");
         let (init, join) = (guide.inline("ballastctl cluster init"), guide.inline("ballastd join"));
         assert_refused(a, &init, "cluster level --raise");
-        a.run(&format!("ballastctl cluster level --raise && {init} >../token"));
+        until_true("level 7", 60, || {
+            a.run("ballastctl cluster level --raise || true").contains("newest")
+        });
+        a.run(&format!("{init} >../token"));
         assert_refused(b, &init, "node-a has a certificate");
         for node in [b, c] {
             load.progress(20, 60);
@@ -406,7 +465,7 @@ mod long {
         load.finish().assert_ok();
         desk.run("ballastctl cluster tls require hosts --force");
         until_status(&mut desk, "Health:      ok");
-        assert_refused(&desk, &format!("nbdinfo {}", uris[1]), "TLS");
+        assert_refused(&desk, &format!("qemu-img info {}", uris[1]), "requires TLS for hosts");
         desk.run("nbdinfo 'nbds://10.0.0.2/db?tls-certificates=/etc/ballast/client'");
     }
 }

@@ -9,7 +9,7 @@ use ballast_cluster::{Code, Error};
 use ballast_node::security::{Caller, Signer};
 use ballast_secure::Key;
 use ballast_sim::ballast::Sizes;
-use ballast_sim::machine::Crash;
+use ballast_sim::machine::{Crash, MachineOptions};
 use ballast_sim::scene::{Scene, play};
 use ballast_sim::tls::LONG;
 use futures_util::future::{join, join_all};
@@ -105,5 +105,17 @@ fn only_a_token_of_the_nodes_own_ca_gets_an_answer() {
         assert_eq!(refusal.code, Code::PermissionDenied);
         let answer = enroll(&scene, first, &token(&scene, "admin.1.2.ops"), request(&key)).await;
         assert_eq!(answer.unwrap().node, None, "a client never gets the CA's key");
+
+        let (caller, wall_ms) = (
+            token(&scene, "node.1.3.n9"),
+            MachineOptions::default().wall_start_ms + scene.world.now_ms(),
+        );
+        let as_node = async || {
+            let request = api::EnrollRequest { wall_ms, ..request(&key) };
+            enroll(&scene, first, &caller, request).await.unwrap().node
+        };
+        assert!(as_node().await.is_some());
+        crate::security::revoke(&scene, "node/n9").await.unwrap();
+        assert_eq!(as_node().await, None, "nor does a barred node, by a repeat");
     });
 }

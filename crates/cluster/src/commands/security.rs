@@ -89,7 +89,7 @@ impl Apply for RuleChange {
             }
             Self::ReadmitKey { identity, revoked_at_ms, key } => {
                 is_revoked_at(state, &identity, revoked_at_ms)
-                    && state.security.admit_only(identity, key)
+                    && state.security.admit_only(identity, [key].into())
             }
             Self::Distrust { ca, degree } => distrust(state, ca, degree)?,
         }))

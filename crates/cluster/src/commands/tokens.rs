@@ -29,6 +29,9 @@ pub struct UseToken {
     /// The identity may be that of a present node: the token has its name, or the machine its pool.
     #[stored(4, bool)]
     pub may_exist: bool,
+    /// A key that counts beside the new one: the node uses it until its CA is dropped.
+    #[stored(5, string)]
+    pub kept_key: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
@@ -71,7 +74,7 @@ impl Apply for UseToken {
     }
 
     fn apply(self, state: &mut ClusterState) -> Result<Effect, Error> {
-        let Self { used, uses, is_node, may_exist } = self;
+        let Self { used, uses, is_node, may_exist, kept_key } = self;
         let earlier = || state.tokens.uses.iter().filter(|earlier| earlier.token == used.token);
         let is_repeat = |earlier: &TokenUse| {
             (&earlier.identity, &earlier.key, &earlier.secret)
@@ -94,7 +97,8 @@ impl Apply for UseToken {
         }
         // Only an administrator readmits a node that is revoked and not removed.
         if is_node && !(exists && state.security().bars(&used.identity)) {
-            state.security.admit_only(used.identity.clone(), used.key.clone());
+            let keys = kept_key.into_iter().chain([used.key.clone()]).collect();
+            state.security.admit_only(used.identity.clone(), keys);
         }
         let tokens = &mut *state.tokens;
         if tokens.uses.len() >= TOKEN_USES_MAX {

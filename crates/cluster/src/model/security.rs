@@ -72,7 +72,7 @@ impl Revocation {
 /// How far the cluster has withdrawn its trust from a CA. It only rises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Stored)]
 pub enum Distrust {
-    /// A node that had the CA's key was removed as dead, and could not delete the key.
+    /// A node that had the CA's key was removed while it was down, and could not delete the key.
     #[stored(1)]
     LeftBehind,
     /// A node that has the CA's key was revoked.
@@ -95,13 +95,21 @@ pub struct Rules {
     /// By identity.
     #[stored(2, message, repeated, with = Revocations)]
     pub revoked: BTreeMap<String, Revocation>,
-    /// For a revoked identity, the one key whose certificates count, whatever their dates.
-    #[stored(3, map = "string, string")]
-    pub admitted_keys: BTreeMap<String, String>,
+    /// For a revoked identity, the key whose certificates count, whatever their dates. A node that
+    /// has enrolled for a new CA also keeps its previous key.
+    #[stored(3, message, repeated, with = AdmittedKeys)]
+    pub admitted_keys: BTreeMap<String, BTreeSet<String>>,
     /// By CA.
     #[stored(4, message, repeated, with = DistrustedCas)]
     pub distrusted: BTreeMap<String, Distrust>,
 }
+
+entries!(AdmittedKeys(
+    #[stored(1, string)]
+    String,
+    #[stored(2, string, repeated)]
+    BTreeSet<String>,
+));
 
 entries!(DistrustedCas(
     #[stored(1, string)]
@@ -128,7 +136,7 @@ impl Rules {
     pub fn admits(&self, identity: &str, key: &str, issued: u64) -> bool {
         match (self.revoked.get(identity), self.admitted_keys.get(identity)) {
             (None, _) => true,
-            (Some(_), Some(admitted)) => admitted == key,
+            (Some(_), Some(admitted)) => admitted.contains(key),
             (Some(revocation), None) => {
                 revocation.readmitted_from.is_some_and(|from| from <= issued)
             }
@@ -140,11 +148,11 @@ impl Rules {
         self.distrusted.get(ca).is_some_and(|reached| *reached >= degree)
     }
 
-    /// Lets only certificates for `key` count for a revoked identity. Returns whether that is new.
-    pub(crate) fn admit_only(&mut self, identity: String, key: String) -> bool {
+    /// Lets only certificates for `keys` count for a revoked identity. Returns whether that is new.
+    pub(crate) fn admit_only(&mut self, identity: String, keys: BTreeSet<String>) -> bool {
         let Some(revocation) = self.revoked.get_mut(&identity) else { return false };
         revocation.readmitted_from = None;
-        self.admitted_keys.insert(identity, key.clone()) != Some(key)
+        self.admitted_keys.insert(identity, keys.clone()) != Some(keys)
     }
 
     /// Whether the identity has a record, or there is room for one.
@@ -154,7 +162,8 @@ impl Rules {
 
     pub(crate) fn length_at_most(&self) -> usize {
         let names = self.revoked.keys().chain(self.distrusted.keys());
-        let keys = self.admitted_keys.iter().flat_map(|(identity, key)| [identity, key]);
+        let keys =
+            self.admitted_keys.iter().flat_map(|(identity, keys)| keys.iter().chain([identity]));
         let records: usize = names.chain(keys).map(|text| RECORD_BYTES + text.len()).sum();
         records + RECORD_BYTES * usize::from(*self != Self::default())
     }

@@ -160,7 +160,7 @@ fn left_behind(seen: &StatusReport) -> impl Iterator<Item = api::HealthReason> {
     let all = seen.state.security().distrusted.iter();
     all.filter(|(_, distrust)| **distrust == Distrust::LeftBehind).map(|(ca, _)| {
         let message = format!(
-            "a node that was removed as dead has the key of the CA {ca} in /etc/ballast/ca: \
+            "a node that was removed while down has the key of the CA {ca} in /etc/ballast/ca: \
              destroy that disk, or replace the CA (docs/guide/joining.md)"
         );
         note("ca-left-behind", ca, message)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ballast_api::{Client, v1};
 use ballast_block::attributes::Attribute;
 use ballast_block::{ClusterId, Level};
-use ballast_cluster::security::Traffic;
+use ballast_cluster::security::{FINGERPRINTS_LEVEL, Traffic};
 use ballast_secure::{Authority, Files, Fingerprint, Identity, Key, Order, Role};
 use ballast_tools::table::fields;
 use ballast_tools::time::{now_ms, show_time};
@@ -368,6 +368,16 @@ impl Readmit {
         let readmitted = self.identity.to_string();
         let since_ms = self.since.map(|seconds| u64::from(seconds) * 1000);
         let key = self.key.map_or_default(|key| key.to_string());
+        // A node of 0.2.0 would ignore the key, and readmit by date.
+        if self.key.is_some() {
+            let level = cx.client.cluster_level(Default::default()).await?.level;
+            if level < FINGERPRINTS_LEVEL.0 {
+                return Err(Failure::Failed(format!(
+                    "--key needs feature {FINGERPRINTS_LEVEL}, and the cluster is at level {level}: \
+                     see `ballastctl cluster level`, or readmit by date without --key"
+                )));
+            }
+        }
         let request = v1::ReadmitRequest { identity: readmitted.clone(), since_ms, key };
         let was_revoked = cx.client.readmit(request).await?.was_revoked;
         Ok(cx.show(&object!(readmitted, was_revoked), || match was_revoked {
@@ -430,8 +440,8 @@ fn security_text(security: &v1::GetSecurityResponse) -> String {
     }
     let admitted = |revocation: &v1::Revocation| match revocation.readmitted_from_ms {
         Some(ms) => format!("issued from {}", show_time(ms)),
-        None if revocation.readmitted_key.is_empty() => "none".to_owned(),
-        None => format!("for the key {}", revocation.readmitted_key),
+        None if revocation.readmitted_keys.is_empty() => "none".to_owned(),
+        None => format!("for the key {}", revocation.readmitted_keys.join(" or ")),
     };
     let revocations = table! { for revocation in &security.revocations;
         "REVOKED" => revocation.identity,
