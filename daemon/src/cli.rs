@@ -149,7 +149,7 @@ pub struct TokenArguments {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=100))]
     pub uses: u8,
     /// The node's configuration file.
-    #[arg(long, value_name = "FILE", default_value = CONFIG_FILE)]
+    #[arg(long, value_name = "FILE", env = "BALLAST_CONFIG", default_value = CONFIG_FILE)]
     pub config: PathBuf,
 }
 

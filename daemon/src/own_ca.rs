@@ -209,7 +209,7 @@ impl OwnCa {
         let authority = self.renew(&seen.rules, false)?;
         security.set_signer(authority.map(|authority| Signer { authority, nvme_keys }));
         security.certificates().map(|own| own.reread_at(wall_ms() / 1000));
-        if seen.peers != before.peers && !seen.peers.is_empty() {
+        if (seen.peers != before.peers || !self.has_peers()) && !seen.peers.is_empty() {
             self.write_peers(&seen.peers)?;
         }
         Ok(())

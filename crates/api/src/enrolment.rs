@@ -7,6 +7,7 @@ use ballast_secure::{CertificateError, Certificates, Files, Key, Token};
 use jiff::Timestamp;
 use tonic::{Code, Status};
 
+use crate::rpc::status_with_reason;
 use crate::{Client, reason_of, v1};
 
 /// The file with the cluster's endpoints, in a certificate folder that `ballastctl login` wrote.
@@ -16,7 +17,7 @@ pub const ENDPOINTS_FILE: &str = "endpoints";
 pub const CLIENT_FOLDER: &str = "client";
 
 /// Uses a token to get a certificate for `key`. A repeat with the same key costs no use. `request`
-/// has what only a node sends.
+/// has the fields that depend on the machine.
 pub async fn enroll(
     token: &Token,
     key: &Key,
@@ -32,10 +33,11 @@ pub async fn enroll(
     let request = v1::EnrollRequest { signing_request, secret, ..request };
     let answer = client.with_deadline(deadline).enroll(request).await.map_err(|status| {
         let (cluster, why) = (token.certified().cluster, status.message());
-        let is_about_time = status.code() == Code::Unauthenticated
-            || reason_of(&status).is_some_and(|reason| reason == "CLOCKS_DIFFER");
-        let times = is_about_time.then(|| times(token)).unwrap_or_default();
-        Status::new(status.code(), format!("cannot enrol in cluster {cluster}: {why}{times}"))
+        let reason = reason_of(&status).unwrap_or_default();
+        let is_about_time = status.code() == Code::Unauthenticated || reason == "CLOCKS_DIFFER";
+        let times = if is_about_time { times(token) } else { String::new() };
+        let message = format!("cannot enrol in cluster {cluster}: {why}{times}");
+        status_with_reason(status.code(), message, &reason)
     })?;
     let files = Files::new(token.files().trust.clone(), answer.certificate.clone(), key.pem());
     // A token may trust an older CA too, whose thief could pose as a node.

@@ -8,19 +8,13 @@ use ballast_cluster::{ClusterState, Command, Reply};
 use crate::common::refused;
 use crate::common::snapshots::with_rewrites;
 use crate::golden::compare_both;
-use crate::security::revoke;
+use crate::security::{readmit, revoke};
 
 fn use_token(token: u64, identity: &str, key: &str) -> UseToken {
     let (identity, key, secret, from) =
         (identity.into(), key.into(), "s".into(), "10.0.0.9:1".into());
     let used = TokenUse { token, expires: 100 + token, identity, key, secret, at_ms: 7, from };
-    UseToken {
-        is_node: used.identity.starts_with("node/"),
-        used,
-        uses: 1,
-        may_exist: false,
-        kept_key: None,
-    }
+    UseToken { is_node: used.identity.starts_with("node/"), used, uses: 1, may_exist: false }
 }
 
 #[test]
@@ -56,6 +50,23 @@ fn an_enrolment_readmits_only_a_node_that_is_not_in_the_cluster() {
 }
 
 #[test]
+fn an_enrolment_never_cuts_off_the_node_that_runs_under_its_name() {
+    for by_key in [true, false] {
+        let mut state = with_rewrites(3);
+        let identity = format!("node/{}", state.nodes().next().unwrap().name);
+        state.apply(revoke(&identity, 5));
+        let key = RuleChange::ReadmitKey {
+            identity: identity.clone(),
+            revoked_at_ms: 5,
+            key: "own".into(),
+        };
+        state.apply(if by_key { key.into() } else { readmit(&identity, 5, 1) });
+        state.apply(UseToken { may_exist: true, ..use_token(1, &identity, "new") }.into());
+        assert!(["own", "new"].iter().all(|key| state.security().admits(&identity, key, 1)));
+    }
+}
+
+#[test]
 fn fingerprints_v12() {
     let mut state = with_rewrites(3);
     let (identity, key) = ("host/a".to_owned(), "k".to_owned());
@@ -65,8 +76,7 @@ fn fingerprints_v12() {
         ),
     );
     commands.push(RuleChange::ReadmitKey { identity, revoked_at_ms: 5, key }.into());
-    let kept_key = Some("j".to_owned());
-    commands.push(UseToken { may_exist: true, kept_key, ..use_token(1, "node/x", "k") }.into());
+    commands.push(UseToken { may_exist: true, ..use_token(1, "node/x", "k") }.into());
     assert!(commands.iter().all(|command| command.min_reader() == 12));
     ["host/a", "node/x"].iter().for_each(|identity| _ = state.apply(revoke(identity, 5)));
     commands.iter().for_each(|command| _ = state.apply(command.clone()));

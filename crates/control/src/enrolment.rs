@@ -27,13 +27,18 @@ const SECRET_BYTES: usize = 32;
 #[code(FailedPrecondition)]
 pub enum EnrolmentError {
     #[code(Unavailable)]
-    #[error("this node does not have the key of the CA {0}")]
+    #[error(
+        "this node does not have the key of the CA {0}. If that CA is being replaced, get a new \
+         token"
+    )]
     NoCaKey(Fingerprint),
     #[error(
         "only a certificate from `ballastctl login` renews itself. Renew this one with `ballastctl \
          cluster issue`"
     )]
     NotRenewable,
+    #[error("{0} was readmitted with the present key, and no other key counts. Enrol that key")]
+    PresentKeyNeeded(String),
     #[error(
         "the clocks of this machine and of the cluster differ by {}. Correct the wrong clock, and \
          try again with the same token",
@@ -115,12 +120,10 @@ fn name_of_node(
     }
 }
 
-/// The key of a node's present certificate, if that is from another CA which is not being dropped.
-fn kept_key(cx: &Context, token: &Certified, request: &api::EnrollRequest) -> Option<String> {
-    let ca: Fingerprint = request.present_ca.parse().ok()?;
-    let counts = !cx.state().security().distrusts(&ca.to_string(), Distrust::Retired);
-    let key: Fingerprint = request.present_key.parse().ok()?;
-    (counts && ca != token.issuer).then(|| key.to_string())
+/// Whether a node's present certificate is from another CA which is not being dropped.
+fn has_older_ca(cx: &Context, token: &Certified, request: &api::EnrollRequest) -> bool {
+    let is_retired = cx.state().security().distrusts(&request.present_ca, Distrust::Retired);
+    request.present_ca.parse::<Fingerprint>().is_ok_and(|ca| ca != token.issuer && !is_retired)
 }
 
 fn for_node(cx: &Context, signer: &Signer, keeps_certificate: bool) -> api::EnrolledNode {
@@ -169,6 +172,11 @@ impl Handler for rpc::Enroll {
         let certificate =
             signer.authority.answer(&order, &request.signing_request).map_err(invalid)?;
         let identity = order.identity.to_string();
+        let admitted =
+            cx.state().security().admitted_keys.get(&identity).cloned().unwrap_or_default();
+        if !is_node && key != request.present_key && admitted.contains(&request.present_key) {
+            return Err(EnrolmentError::PresentKeyNeeded(identity).into());
+        }
         cx.audit.set_subject(&format!("{identity} with the key {key}"));
         let used = TokenUse {
             token: grant.id,
@@ -180,13 +188,12 @@ impl Handler for rpc::Enroll {
             from: cx.origin.from.clone(),
         };
         let admits = |key: &String| cx.state().security().admits(&identity, key, order.issued);
-        let (uses, kept_key) = (grant.uses.into(), kept_key(cx, token, &request).filter(admits));
-        cx.decide(UseToken { used, uses, is_node, may_exist, kept_key: kept_key.clone() }).await?;
+        cx.decide(UseToken { used, uses: grant.uses.into(), is_node, may_exist }).await?;
         cx.read_barrier().await?;
         let needs_readmission = !admits(&key);
+        let keeps = has_older_ca(cx, token, &request) && admits(&request.present_key);
         // A removed node may repeat its first enrolment, and must not get the CA's key back.
-        let node =
-            (is_node && !needs_readmission).then(|| for_node(cx, &signer, kept_key.is_some()));
+        let node = (is_node && !needs_readmission).then(|| for_node(cx, &signer, keeps));
         Ok(api::EnrollResponse {
             certificate,
             endpoints: endpoints(cx).await,

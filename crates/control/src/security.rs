@@ -10,7 +10,7 @@ use ballast_cluster::health::SecurityV1;
 use ballast_cluster::security::{Distrust, FINGERPRINTS_LEVEL, Revocation, RuleChange, Traffic};
 use ballast_node::admin::security::Subsystem;
 use ballast_node::security::Caller;
-use ballast_secure::{AUDIT, Fingerprint, Identity, Role};
+use ballast_secure::{AUDIT, Fingerprint, Grant, Identity, Role};
 
 use crate::authorities::dropped_cas;
 use crate::control::{Control, given};
@@ -125,7 +125,7 @@ impl Handler for rpc::Revoke {
     }
 
     async fn run(cx: &Context, request: Self::Request) -> Result<Self::Response> {
-        let identity: Identity = request.identity.parse().map_err(invalid)?;
+        let identity = revocable(request.identity.parse().map_err(invalid)?)?;
         if identity.role() == Role::Node && !request.force {
             cx.check(Needs::Accepted)?;
             cx.read_barrier().await?;
@@ -147,6 +147,17 @@ impl Handler for rpc::Revoke {
             }
         }
         Ok(api::RevokeResponse {})
+    }
+}
+
+/// A token is revoked by its id. A mistyped id must not look like a success.
+fn revocable(identity: Identity) -> Result<Identity> {
+    let is_id =
+        |id: &str| id.len() == 16 && id.bytes().all(|digit| b"0123456789abcdef".contains(&digit));
+    match Grant::of(&identity) {
+        Some(grant) => Ok(grant.short_identity()),
+        None if identity.role() != Role::Token || is_id(identity.name()) => Ok(identity),
+        None => Err(invalid(format!("{identity} is no token: an id has 16 hexadecimal digits"))),
     }
 }
 

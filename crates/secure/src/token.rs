@@ -23,6 +23,9 @@ const PREFIX: &str = "ballast1-";
 /// Endpoints in a token. With these and three CAs, a token fits a terminal's line of 4,095 bytes.
 const ENDPOINTS_MAX: usize = 5;
 
+/// Lines into which a token may be wrapped.
+const LINES_MAX: usize = 200;
+
 /// No name of a volume or a host is this long, and every token is longer.
 const CHARS_MIN: usize = 300;
 
@@ -105,7 +108,7 @@ impl Token {
         Zeroizing::new(PREFIX.to_owned() + &Zeroizing::new(URL_SAFE_NO_PAD.encode(&bytes[..])))
     }
 
-    /// Ignores the text before the token, and white space and quotes within and after the token.
+    /// Finds a token in any text, also one that a mail program has wrapped and quoted.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
         let Some((_, rest)) = text.split_once(PREFIX) else {
             return Err(if text.trim().is_empty() {
@@ -114,8 +117,15 @@ impl Token {
                 TokenError::NoToken
             });
         };
-        let is_filler = |letter: char| letter.is_whitespace() || "\"'`".contains(letter);
-        Self::decode(&Zeroizing::new(rest.replace(is_filler, ""))).ok_or(TokenError::Damaged)
+        let is_filler = |letter: char| !letter.is_ascii_alphanumeric() && !"-_".contains(letter);
+        let mut joined = Zeroizing::new(String::new());
+        let mut parts = rest.split(is_filler).filter(|part| !part.is_empty()).take(LINES_MAX);
+        // Only the checksum tells where the token ends.
+        let whole = parts.find_map(|part| {
+            joined.push_str(part);
+            Self::decode(&joined)
+        });
+        whole.ok_or(TokenError::Damaged)
     }
 
     fn decode(text: &str) -> Option<Self> {
@@ -140,11 +150,26 @@ impl Token {
     /// Reads a token from standard input, or asks for it without echo if that is a terminal.
     pub fn read() -> Result<Self, TokenError> {
         if io::stdin().is_terminal() {
-            return Self::parse(&Zeroizing::new(rpassword::prompt_password("Token: ")?));
+            return Self::ask();
         }
         let mut bytes = Zeroizing::new(Vec::new());
         io::stdin().take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
         Self::parse(&decode_text(&bytes))
+    }
+
+    /// Takes all lines of a paste, or the shell would get the token and keep it in its history.
+    fn ask() -> Result<Self, TokenError> {
+        let mut text = Zeroizing::new(String::new());
+        for number in 0..LINES_MAX {
+            let prompt =
+                ["Token: ", "The rest of the token, or Enter: "].get(number).unwrap_or(&"");
+            let line = Zeroizing::new(rpassword::prompt_password(prompt)?);
+            text.extend([line.as_str(), "\n"]);
+            if line.is_empty() || Self::parse(&text).is_ok() {
+                break;
+            }
+        }
+        Self::parse(&text)
     }
 
     /// Refuses a command line with a token. Call this before the parser, whose errors would repeat
@@ -185,6 +210,7 @@ mod tests {
             format!("{text}\r\n"),
             format!("Run this with the token:\n  \"{text}\""),
             format!("{start}\n   {end}"),
+            format!("> {start}\r\n> {end}\r\n\r\nThanks\r\nroot@a:~#"),
         ] {
             let read = Token::parse(&copy).map_err(|error| error.to_string()).unwrap();
             assert_eq!((read.grant(), read.endpoints()), (token.grant(), token.endpoints()));

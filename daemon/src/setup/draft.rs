@@ -18,7 +18,7 @@ use crate::config::ConfigFile;
 use crate::disk::folder_of;
 use crate::error::DaemonError;
 use crate::joining;
-use crate::settings::{Settings, real_path, source_towards};
+use crate::settings::{Settings, apply, real_path, source_towards};
 
 const PEER_PORT: u16 = 7430;
 const GRPC_PORT: u16 = ballast_api::DEFAULT_PORT;
@@ -34,6 +34,8 @@ pub struct Draft<'a> {
     /// The file that there was.
     pub old: Option<ConfigFile>,
     document: DocumentMut,
+    /// Keeps a second command on this machine waiting.
+    _lock: Folder,
 }
 
 fn usage<T>(problem: impl Into<String>) -> Result<T, DaemonError> {
@@ -56,19 +58,25 @@ impl<'a> Draft<'a> {
                 "the systemd unit reads {CONFIG_FILE}: with another --config, add --no-start"
             ));
         }
+        let _lock = Folder::lock(&config.with_file_name(".setup"))?;
         let text = config.exists().then(|| ConfigFile::read_text(config)).transpose()?;
         let old = text.as_ref().map(|text| ConfigFile::parse(text, config)).transpose()?;
+        if let Some(old) = &old {
+            let mut with_flags = old.clone();
+            apply(&mut with_flags, overrides);
+            if with_flags != *old {
+                return usage(format!(
+                    "{} exists, and differs from the flags: edit that file, or omit the flags",
+                    config.display()
+                ));
+            }
+        }
         let document = text.map_or_default(|text| text.parse().expect("it was parsed as TOML"));
-        Ok(Self { arguments, old, document })
+        Ok(Self { arguments, old, document, _lock })
     }
 
     pub fn is_new(&self) -> bool {
         self.old.is_none()
-    }
-
-    /// Where the CA of a new node is.
-    pub fn ca_folder(&self) -> PathBuf {
-        self.arguments.config.with_file_name(CA_FOLDER)
     }
 
     /// Completes the configuration for a node of `cluster`. Without --address, a new node takes the
@@ -122,6 +130,12 @@ impl<'a> Draft<'a> {
         let Some(host) = host_of(&address) else {
             return usage("--address must be an address that the other nodes can connect to");
         };
+        let is_loopback = |address| {
+            resolve(address).is_ok_and(|all| all.iter().all(|one| one.ip().is_loopback()))
+        };
+        if is_loopback(&address) && !others.iter().all(is_loopback) && flags.peer_listen.is_none() {
+            return usage(format!("other nodes cannot reach {address}: give another --address"));
+        }
         let file = &mut self.document;
         file["cluster"] = value(cluster.to_string());
         flags.name.iter().for_each(|name| file["name"] = value(name));

@@ -2,7 +2,7 @@
 
 use ballast_api::v1;
 use ballast_block::ClusterId;
-use ballast_node::cluster::security::FINGERPRINTS_LEVEL;
+use ballast_node::cluster::security::{FINGERPRINTS_LEVEL, identity_of_node};
 use ballast_node::offline::join;
 use ballast_secure::at_rest::{read_key_folder, write_new_key};
 use ballast_secure::{Authority, Key, NVME_KEY, Role, Trust};
@@ -26,24 +26,20 @@ fn refusal<T>(why: impl Into<String>) -> Result<T, DaemonError> {
 pub fn init(arguments: &InitArguments) -> Result<(), DaemonError> {
     forbid_core_dumps();
     let mut draft = Draft::open(&arguments.setup)?;
-    let cluster = cluster_id(&draft)?;
+    let cluster = draft.old.as_ref().map_or_else(new_cluster_id, |old| Ok(old.cluster))?;
     draft.complete(cluster, &[])?;
     let takes_secrets = arguments.nvme_hosts == HostsNeed::Authenticated;
     draft.allow_hosts(&[], takes_secrets);
     let settings = draft.settings()?;
     check_machine(&draft, &settings)?;
     draft.set_name(own_name(&settings));
-    // Only this command or `join` writes tls.ca, and `join` writes the peers before that.
-    let is_resumed = draft.old.as_ref().and_then(|old| old.tls.as_ref()?.ca.as_ref()).is_some();
     let is_new = !has_pool(&settings);
-    if is_new && own_ca(&settings).has_peers() {
-        return Err(DaemonError::HasPeers);
+    if is_new {
+        check_is_no_member(&draft, &settings)?;
     }
-    if is_new && !is_resumed && disks::any_owner(&settings).is_some() {
-        return refusal(
-            "this node has lost its first pool, and has further pools of its cluster: see \
-             docs/guide/pools.md. If that cluster never had a volume, run `ballastd wipe` on them",
-        );
+    if is_new && !arguments.new_ca {
+        // Before the CA, which a repeat could not tell from a copy of another cluster's.
+        draft.write()?;
     }
     let members = match arguments.new_ca {
         true => Some(add_ca(&settings)?),
@@ -61,39 +57,62 @@ pub fn init(arguments: &InitArguments) -> Result<(), DaemonError> {
     if arguments.new_ca {
         enrol_next_key(&settings)?;
     }
-    let done = if members.is_some() { "Created a CA for" } else { "Created" };
-    say(&format!("{done} cluster {cluster}. Node {} {state}.", own_name(&settings)));
-    let (others, command) = match members {
-        Some(members) => (members.saturating_sub(1), "ballastd join"),
-        None => (arguments.nodes - 1, "ballastd join --disk DISK"),
+    // A repeat finds the nodes that have joined since.
+    let joined = settings.first().join.len().max(settings.first().listed.len()) as u8;
+    let (done, others, command) = match members {
+        Some(members) => ("Created a CA for cluster", members.saturating_sub(1), "ballastd join"),
+        None => (
+            if is_new { "Created cluster" } else { "Found cluster" },
+            arguments.nodes.saturating_sub(joined),
+            "ballastd join --disk DISK",
+        ),
     };
+    say(&format!("{done} {cluster}. Node {} {state}.", own_name(&settings)));
     if others > 0 {
         let token = new_token(&settings, Role::Node, None, others, DEFAULT_LIFETIME)?;
-        let nodes = if others == 1 { "node" } else { "nodes" };
-        say(&format!("Within 1 h, run `{command}` on {others} more {nodes}, with this token:"));
+        let (nodes, id) =
+            (if others == 1 { "node" } else { "nodes" }, token.grant().short_identity());
+        say(&format!(
+            "Within 1 h, run `{command}` on {others} more {nodes}, with this token ({id}):"
+        ));
         say(&token.text());
     }
     Ok(())
 }
 
-/// The id in the configuration, or in the CA of a run that was killed, or else a new one.
-fn cluster_id(draft: &Draft<'_>) -> Result<ClusterId, DaemonError> {
-    Ok(match &draft.old {
-        Some(old) => old.cluster,
-        None if draft.ca_folder().exists() => Authority::read(&draft.ca_folder())?.cluster(),
-        None => run_here(async |env| {
-            let bytes =
-                (u128::from(env.random_u64()) << 64 | u128::from(env.random_u64())).to_le_bytes();
-            ClusterId(uuid::Builder::from_random_bytes(bytes).into_uuid())
-        })?,
-    })
+/// Refuses to create a cluster on a machine that shows signs of an existing one.
+fn check_is_no_member(draft: &Draft<'_>, settings: &Settings) -> Result<(), DaemonError> {
+    // Only this command or `join` writes tls.ca, and `join` writes the peers before that.
+    let is_resumed = draft.old.as_ref().and_then(|old| old.tls.as_ref()?.ca.as_ref()).is_some();
+    if own_ca(settings).has_peers() {
+        return Err(DaemonError::HasPeers);
+    }
+    if !is_resumed && disks::any_owner(settings).is_some() {
+        return refusal(
+            "this node has lost its first pool, and has further pools of its cluster: see \
+             docs/guide/pools.md. If that cluster never had a volume, run `ballastd wipe` on them",
+        );
+    }
+    if !is_resumed && own_ca(settings).authority()?.is_some() {
+        return refusal(
+            "this machine has the CA of an existing cluster. To join that cluster, run `ballastd \
+             join --ca`. For a new cluster, move the directory `ca` away",
+        );
+    }
+    Ok(())
+}
+
+fn new_cluster_id() -> Result<ClusterId, DaemonError> {
+    let number =
+        run_here(async |env| u128::from(env.random_u64()) << 64 | u128::from(env.random_u64()))?;
+    Ok(ClusterId(uuid::Builder::from_random_bytes(number.to_le_bytes()).into_uuid()))
 }
 
 fn new_authority(settings: &Settings) -> Result<Authority, DaemonError> {
     Ok(Authority::new(settings.file.cluster, Key::generate()?, wall_ms() / 1000)?)
 }
 
-/// The nodes of the running cluster, which must be able to enrol them.
+/// The nodes of the running cluster that are not revoked. The cluster must support tokens.
 fn members(settings: &Settings) -> Result<Vec<v1::NodeSecurity>, DaemonError> {
     block_on(async {
         let client = service::client(settings)?;
@@ -104,7 +123,14 @@ fn members(settings: &Settings) -> Result<Vec<v1::NodeSecurity>, DaemonError> {
                  {level}: update all nodes, and run `ballastctl cluster level --raise`"
             ));
         }
-        Ok(client.get_security(Default::default()).await?.nodes)
+        let v1::GetSecurityResponse { mut nodes, mut revocations, .. } =
+            client.get_security(Default::default()).await?;
+        revocations
+            .retain(|one| one.readmitted_keys.is_empty() && one.readmitted_from_ms.is_none());
+        nodes.retain(|node| {
+            revocations.iter().all(|one| one.identity != identity_of_node(&node.node))
+        });
+        Ok(nodes)
     })
 }
 

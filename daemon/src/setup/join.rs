@@ -58,6 +58,11 @@ fn with_ca(
     let settings = draft.settings()?;
     check_machine(draft, &settings)?;
     draft.set_name(own_name(&settings));
+    let known =
+        block_on(async { Ok(service::client(&settings)?.get_security(Default::default()).await?) });
+    if known.is_ok_and(|known| known.dropped_cas.contains(&authority.fingerprint().to_string())) {
+        return Err(refusal("the cluster has dropped that CA: copy the present one from a node"));
+    }
     // A present key stays, because the cluster may admit no other.
     let key = present_certificate(&settings).map(|(files, _)| Key::from_pem(files.key()));
     let (own, key) = (own_ca(&settings), key.unwrap_or_else(Key::generate)?);

@@ -35,7 +35,7 @@ fn six_commands_lead_to_a_mounted_volume_and_only_certificates_get_in() {
         Section::of("joining", "A cluster in six commands").all();
     let said = a.run(&format!("{init} | tee ../token"));
     let token = said.lines().last().unwrap().to_owned();
-    assert!(b.run_typing(&join, &token).contains("node-b of cluster"));
+    assert!(b.run_typing(&join, said.trim()).contains("node-b of cluster"), "all lines are pasted");
     c.run(&format!("{join} <../token"));
     a.replace("100GiB", "32MiB");
     [create, mkfs, mount].iter().for_each(|command| _ = a.run(command));
@@ -67,6 +67,7 @@ fn six_commands_lead_to_a_mounted_volume_and_only_certificates_get_in() {
             && !told.contains("ballast1-")
             && !told.contains(&token[200..260])
     );
+    assert!(!told.contains("ERROR"), "{told}");
     assert_eq!(b.run("stat -c %a /etc/ballast/ca/ca-key.pem"), "600\n");
 }
 
@@ -133,6 +134,9 @@ mod long {
         web.run_failing("ballastctl status");
         a.run(said.split('`').nth(1).unwrap());
         web.run("ballastctl login --renew --force && ballastctl status");
+        a.run(&format!("{new} >../token"));
+        web.run(&format!("{login} && {login} && ballastctl status"));
+        assert_refused(&a, "ballastctl cluster revoke token/deadbeef", "16 hexadecimal digits");
 
         a.run("ballastctl cluster issue admin brief --days 1 --ca /etc/ballast/ca --out ../brief");
         let renew = "cp /etc/ballast/client/endpoints ../brief; ballastctl login --renew --force --tls-dir ../brief";
@@ -160,8 +164,10 @@ mod long {
         }
         assert_refused(&b, &format!("{JOIN} --name node-a"), "is already in the cluster");
         assert_refused(&b, &format!("faketime -f +10m {JOIN}"), "clocks");
+        assert_refused(&b, &format!("{JOIN} --address localhost:7430"), "cannot reach");
         b.run(JOIN);
         until_well(&mut b, 2);
+        assert_refused(&b, &format!("{JOIN} --address 10.0.0.9:7430"), "differs from the flags");
         assert!(!b.run("cat /etc/ballast/ballastd.toml").contains("format"));
     }
 
@@ -288,6 +294,9 @@ mod long {
         desk.run(&drop_ca);
 
         thief.run_failing(as_eve);
+        let old_ca = "ballastd join --ca ../node-d/etc/ballast/ca --join 10.0.0.1:7430";
+        until_true("the drop", 20, || c.run("ballastctl cluster tls").contains("dropped"));
+        assert_refused(&c, old_ca, "has dropped that CA");
         assert!(
             a.run(keys).lines().all(|key| !old_keys.contains(key)),
             "a stolen key still counts"
@@ -342,6 +351,11 @@ mod long {
     fn an_unfinished_configuration_opens_no_cluster_and_makes_no_second_one() {
         let mut site = Site::new("join-files");
         let [mut a, mut b] = ["node-a", "node-b"].map(|name| site.boot(name));
+        b.run("ballastctl cluster init-ca --cluster $(uuidgen) --out /etc/ballast/ca");
+        assert_refused(&b, INIT, "has the CA of an existing cluster");
+        let once = format!("{INIT} --no-start");
+        b.run(&format!("rm -r /etc/ballast; {once} & {once} && wait $! && {INIT}"));
+        b.run("systemctl stop ballastd; rm -r /etc/ballast disk; truncate -s 384M disk");
         // As after a kill between the two formats, of which that of the first pool comes last.
         let init = format!("{INIT} --disk second --nodes 2");
         a.run(&format!(

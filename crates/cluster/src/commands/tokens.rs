@@ -1,5 +1,7 @@
 //! Counts the uses of join tokens, so that no token enrols more machines than it grants.
 
+use std::collections::BTreeSet;
+
 use ballast_block::Level;
 use ballast_block::show::show_seconds;
 use ballast_derive::Coded;
@@ -12,6 +14,9 @@ use crate::model::ClusterState;
 pub use crate::model::tokens::TokenUse;
 use crate::stored::Stored;
 
+/// Keys that enrolments admit for one node. A further one needs a readmission, which resets them.
+const ADMITTED_KEYS_MAX: usize = 16;
+
 /// Records a use of a token. A repeat with the same identity, key and secret is no new use, and a
 /// refusal costs none.
 #[derive(Clone, Debug, PartialEq, Eq, Stored)]
@@ -23,15 +28,12 @@ pub struct UseToken {
     #[stored(2, uint32)]
     pub uses: u32,
     /// The identity is that of a node. If a removal or a readmission has left a record of the
-    /// identity, only the new key counts from now on.
+    /// identity, the new key is admitted.
     #[stored(3, bool)]
     pub is_node: bool,
     /// The identity may be that of a present node: the token has its name, or the machine its pool.
     #[stored(4, bool)]
     pub may_exist: bool,
-    /// A key that counts beside the new one: the node uses it until its CA is dropped.
-    #[stored(5, string)]
-    pub kept_key: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
@@ -74,7 +76,7 @@ impl Apply for UseToken {
     }
 
     fn apply(self, state: &mut ClusterState) -> Result<Effect, Error> {
-        let Self { used, uses, is_node, may_exist, kept_key } = self;
+        let Self { used, uses, is_node, may_exist } = self;
         let earlier = || state.tokens.uses.iter().filter(|earlier| earlier.token == used.token);
         let is_repeat = |earlier: &TokenUse| {
             (&earlier.identity, &earlier.key, &earlier.secret)
@@ -95,9 +97,12 @@ impl Apply for UseToken {
         if exists && !may_exist {
             return Err(TokenError::EnrolledNameTaken(used.identity).into());
         }
-        // Only an administrator readmits a node that is revoked and not removed.
-        if is_node && !(exists && state.security().bars(&used.identity)) {
-            let keys = kept_key.into_iter().chain([used.key.clone()]).collect();
+        // Only an administrator readmits a node that is revoked and not removed. Admitted keys stay
+        // so, because the node that runs under this name may never get the new one.
+        let admitted = state.security().admitted_keys.get(&used.identity).cloned();
+        let admitted = admitted.or_else(|| (!exists).then(BTreeSet::new));
+        if let Some(mut keys) = admitted.filter(|keys| is_node && keys.len() < ADMITTED_KEYS_MAX) {
+            keys.insert(used.key.clone());
             state.security.admit_only(used.identity.clone(), keys);
         }
         let tokens = &mut *state.tokens;

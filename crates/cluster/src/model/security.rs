@@ -95,8 +95,8 @@ pub struct Rules {
     /// By identity.
     #[stored(2, message, repeated, with = Revocations)]
     pub revoked: BTreeMap<String, Revocation>,
-    /// For a revoked identity, the key whose certificates count, whatever their dates. A node that
-    /// has enrolled for a new CA also keeps its previous key.
+    /// For a revoked identity, the key whose certificates count, whatever their dates. Each later
+    /// enrolment of a node adds a key.
     #[stored(3, message, repeated, with = AdmittedKeys)]
     pub admitted_keys: BTreeMap<String, BTreeSet<String>>,
     /// By CA.

@@ -134,8 +134,8 @@ pub fn authorities(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
             reasons.push(degraded("ca-dropped", ca, message));
         } else if !without.is_empty() {
             let message = format!(
-                "the CA {ca} is trusted by {with}, but not by {without}. Give a new CA to all \
-                 nodes, or drop an old one with `ballastctl cluster drop-ca {ca}`"
+                "the CA {ca} is trusted by {with}, but not by {without}. Give all nodes the same \
+                 CAs, or finish the replacement of the CA (docs/guide/trouble.md)"
             );
             reasons.push(degraded("cas-differ", ca, message));
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ballast_api::enrolment::{ENDPOINTS_FILE, enroll};
-use ballast_api::{Client, v1};
+use ballast_api::{Client, reason_of, v1};
 use ballast_secure::{Certificates, Certified, Files, Folder, Key, Role, Token, Trust};
 use ballast_tools::time::{now_ms, show_time};
 use clap::Args;
@@ -63,7 +63,8 @@ async fn log_in(path: &Path, token: &Token, timeout: Duration) -> Result<Certifi
         ));
     }
     Files::check_is_no_authority(path)?;
-    if let Ok(old) = Files::read(path).and_then(|files| files.certified())
+    let old = Files::read(path).and_then(|files| files.certified()).ok();
+    if let Some(old) = &old
         && (old.cluster != token.certified().cluster || old.identity.role() == Role::Node)
     {
         return Err(Failure::Usage(format!(
@@ -76,7 +77,15 @@ async fn log_in(path: &Path, token: &Token, timeout: Duration) -> Result<Certifi
     }
     let folder = Folder::lock(path)?;
     let key = Key::for_token(&folder, token.grant().id)?;
-    let (files, answer) = enroll(token, &key, Default::default(), Instant::now() + timeout).await?;
+    let present_key = old.map_or_default(|old| old.key.to_string());
+    let request = v1::EnrollRequest { present_key, ..Default::default() };
+    let deadline = Instant::now() + timeout;
+    let (files, answer) = match enroll(token, &key, request.clone(), deadline).await {
+        Err(status) if reason_of(&status).is_some_and(|reason| reason == "PRESENT_KEY_NEEDED") => {
+            enroll(token, &Key::from_pem(Files::read(path)?.key())?, request, deadline).await?
+        }
+        enrolled => enrolled?,
+    };
     // First, because this file keeps a storage node from writing its own certificate here.
     write_endpoints(&folder, &answer.endpoints)?;
     files.overwrite(path)?;

@@ -214,8 +214,9 @@ pub(super) async fn keep_registered(groups: &Groups) {
 /// Whether the cluster's level is above `level`. A new cluster rises while its nodes start, and
 /// refuses the starts that the rise has overtaken. Those are repeated once their pools are raised.
 async fn has_risen_above(groups: &Groups, level: Level) -> bool {
-    level < Level::NEWEST
-        && groups.cluster.until(&groups.env, RISE_LAG_MAX, |state| state.level() > level).await
+    let has_risen = groups.cluster.until(&groups.env, RISE_LAG_MAX, |state| state.level() > level);
+    // A node that joins gets no state yet, and hears of the level only in a handshake.
+    level < Level::NEWEST && (has_risen.await || groups.pool.level() > level)
 }
 
 /// Proposes one step of the announcement, and returns whether the cluster accepted it. Pauses first

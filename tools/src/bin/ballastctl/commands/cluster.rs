@@ -18,7 +18,7 @@ use super::trash;
 use crate::amounts::attribute_parser;
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::{joined, object, or_dash, table};
+use crate::output::{Format, joined, object, or_dash, table};
 
 const DAY_SECONDS: u64 = 24 * 3600;
 
@@ -228,8 +228,8 @@ impl ClusterCommand {
             Self::Issue(command) => command.run(cx),
             Self::Revoke(command) => command.run(cx).await,
             Self::Readmit(command) => command.run(cx).await,
-            Self::Init(command) => Err(command.run("init")),
-            Self::Token(command) => Err(command.run("token")),
+            Self::Init(command) => Err(command.run(cx, "init")),
+            Self::Token(command) => Err(command.run(cx, "token")),
             Self::DropCa(DropCa { ca, force }) => {
                 let ca = ca.map_or_default(|ca| ca.to_string());
                 let answer = cx.client.drop_ca(v1::DropCaRequest { ca, force: *force }).await?;
@@ -241,7 +241,12 @@ impl ClusterCommand {
 
 impl ForDaemon {
     /// Replaces this process with the `ballastd` beside this program. Returns only if that fails.
-    fn run(&self, command: &str) -> Failure {
+    fn run(&self, cx: &Context, command: &str) -> Failure {
+        if cx.options.output == Format::Json {
+            return Failure::Usage(format!(
+                "`cluster {command}` has no JSON output. The token is the last line of its output"
+            ));
+        }
         let program = std::env::current_exe().unwrap_or_default().with_file_name("ballastd");
         let error = std::process::Command::new(&program).arg(command).args(&self.arguments).exec();
         Failure::Failed(format!(
